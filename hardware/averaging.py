@@ -1,7 +1,8 @@
 """Times the all-reduce that would give the workers of a decentralised run the average of their models.
 
-That average is evaluated, but no worker has it. So both clocks time this all-reduce apart from the run, and the time to
-the target includes it. Each worker reduces its shard, uncompressed, with the holders of that shard in other replicas.
+A run's loss is that of the average model, which no worker has. So the time to the target includes one all-reduce that
+is timed apart from the run. If several workers split a replica, each reduces its shard, uncompressed, with the holders
+of that shard in the other replicas.
 """
 
 import statistics
@@ -20,18 +21,19 @@ TIMINGS = 3
 
 
 def evaluates_average(program: Program, num_ranks: int) -> bool:
-    """Return whether the evaluated model is the average of several replicas, and not outer weights or an ensemble."""
+    """Return whether the evaluated model is the average of several replicas."""
     algorithm = program.algorithm
+    # "outer" evaluates weights that all workers already share, such as DiLoCo's, and those need no average.
     is_mean = algorithm.decentralised and algorithm.known_settings.evaluate != "outer"
-    has_several = program.workers(num_ranks) > program.preflight.replica_size
-    return is_mean and has_several and len(algorithm.seeds(program.seed)) == 1  # several seeds make an ensemble
+    has_replicas = program.workers(num_ranks) > program.preflight.replica_size  # the workers that split one replica
+    return is_mean and has_replicas and len(algorithm.seeds(program.seed)) == 1  # several seeds make an ensemble
 
 
 def count_shard_bytes(program: Program) -> int:
     """Return one worker's share of the bytes of its replica's trainable parameters."""
     if program.timed_as is None:
         model_bytes = program.problem.model_facts.trained_bytes
-    else:  # the run is charged the times and bytes of another model
+    else:  # a small model trains, but the clock charges the times and bytes of the larger model `timed_as`
         model_bytes = sum(tensor.nbytes for tensor in trainable(shapes_of(program.timed_as.problem)).values())
     replica_size = program.preflight.replica_size
     return (model_bytes + replica_size - 1) // replica_size
@@ -48,7 +50,8 @@ def measure_averaging_s(program: Program, place: Place) -> float:
     """Return the median wall seconds of the all-reduce. All real workers must call this function together."""
     group = join_shard_holders(program, place.rank, place.num_workers)
     shard_bytes = count_shard_bytes(program)
-    bucket = torch.zeros((min(shard_bytes, MOST_BYTES) + 3) // 4, dtype=torch.float32, device=place.device)
+    num_floats = (min(shard_bytes, MOST_BYTES) + 3) // 4  # 4 bytes each, rounded up
+    bucket = torch.zeros(num_floats, dtype=torch.float32, device=place.device)
     dist.all_reduce(bucket[:1], group=group)  # this connects the workers, and lets them start together
     place.settle()  # waits until the device has finished
     seconds = []
@@ -57,4 +60,5 @@ def measure_averaging_s(program: Program, place: Place) -> float:
         dist.all_reduce(bucket, group=group)
         place.settle()
         seconds.append(time.perf_counter() - begin_s)
-    return statistics.median(seconds) * max(1.0, shard_bytes / MOST_BYTES)
+    num_buckets = max(1.0, shard_bytes / MOST_BYTES)
+    return statistics.median(seconds) * num_buckets

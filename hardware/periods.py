@@ -47,7 +47,9 @@ class SentLog:
     def cut(self) -> None:
         """End one step and begin the next."""
         sent = Sent(self._size_bytes, frozenset(self._groups))
-        self.steps.append(self.steps[-1] if self.steps[-1:] == [sent] else sent)  # equal steps share one object
+        if self.steps and self.steps[-1] == sent:
+            sent = self.steps[-1]  # equal steps share one object, which saves memory in long runs
+        self.steps.append(sent)
         self._size_bytes = 0
         self._groups = set()
 
@@ -58,15 +60,17 @@ def find_period(steps: Sequence[Hashable]) -> int | None:
     >>> find_period("aab" * 2 + "a"), find_period("a"), find_period("aabaa")
     (3, 1, None)
     """
-    # This is the prefix function of Knuth, Morris and Pratt. The shortest period is the length less the last border.
-    borders = [0] * len(steps)  # for each prefix, the length of its longest proper prefix that is also a suffix
+    # A border is a proper prefix that is also a suffix: "aab" in "aabaab". The shortest period is the length minus that
+    # of the longest border, which the prefix function of Knuth, Morris and Pratt finds.
+    borders = [0] * len(steps)  # for each prefix, the length of its longest border
     for end in range(1, len(steps)):
         length = borders[end - 1]
-        while length and steps[end] != steps[length]:
+        while length and steps[end] != steps[length]:  # the new step does not extend this border, so try a shorter one
             length = borders[length - 1]
-        borders[end] = length + (steps[end] == steps[length])
+        borders[end] = length + 1 if steps[end] == steps[length] else 0
     period = len(steps) - borders[-1] if steps else 0
-    return period if period == 1 or 0 < 2 * period <= len(steps) else None
+    is_seen_twice = 0 < 2 * period <= len(steps)
+    return period if period == 1 or is_seen_twice else None
 
 
 def are_connected(groups: Iterable[np.ndarray], num_workers: int, num_ranks: int) -> bool:
@@ -83,10 +87,11 @@ def are_connected(groups: Iterable[np.ndarray], num_workers: int, num_ranks: int
     lowest = np.arange(num_ranks)  # for each rank, the lowest rank known to be linked to it
     while lowest[:num_workers].any():  # some worker is not yet linked to rank 0
         before = lowest.copy()
-        for ranks in arrays:  # each member of a group takes the group's minimum
-            np.minimum.at(lowest, ranks.ravel(), lowest[ranks].min(1).repeat(ranks.shape[1]))
+        for ranks in arrays:
+            group_minima = lowest[ranks].min(axis=1)  # (groups,); each member of a group takes its minimum
+            np.minimum.at(lowest, ranks.ravel(), group_minima.repeat(ranks.shape[1]))
         lowest = lowest[lowest]  # a rank is also linked to whatever its lowest rank is linked to
-        if (lowest == before).all():
+        if (lowest == before).all():  # no further link can be found
             return False
     return True
 

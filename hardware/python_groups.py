@@ -19,7 +19,7 @@ from harness.environment.torch_private import is_traceable_wrapper_subclass_type
 METERED = "metered"  # the name of the backend of real workers
 SIMULATED = "simulated"  # the name of the backend of simulated ranks
 _WITH_SHORT_FORMS = ("allreduce", "allreduce_coalesced", "broadcast", "allgather", "reduce_scatter")
-_wraps_others = cache(is_traceable_wrapper_subclass_type)
+_wraps_others = cache(is_traceable_wrapper_subclass_type)  # whether a tensor class only wraps tensors, as DTensor does
 
 
 def replace_everywhere(original: Callable[..., Any], replacement: Callable[..., Any]) -> None:
@@ -35,13 +35,14 @@ def accept_short_forms(group_class: type[dist.ProcessGroup]) -> None:
         setattr(group_class, name, _extend_method(getattr(group_class, name), getattr(dist.ProcessGroup, name)))
 
 
-def _extend_method(method: Callable[..., dist.Work], general: Callable[..., dist.Work]) -> Callable[..., dist.Work]:
-    """Return a method that leaves short forms to torch's `general` one, which calls it again with the full form."""
+def _extend_method(method: Callable[..., dist.Work], of_torch: Callable[..., dist.Work]) -> Callable[..., dist.Work]:
+    """Return `method`, which takes only the full form, `allreduce([tensor], options)`, extended to short forms."""
 
     @wraps(method)
     def call(self: dist.ProcessGroup, *args: Any, **kwargs: Any) -> dist.Work:
-        is_full = not kwargs and args and type(args[-1]).__name__.endswith("Options")  # such as `AllreduceOptions`
-        return method(self, *args) if is_full else general(self, *args, **kwargs)
+        if not kwargs and args and type(args[-1]).__name__.endswith("Options"):  # such as `AllreduceOptions`
+            return method(self, *args)
+        return of_torch(self, *args, **kwargs)  # torch builds the full form, and calls this function again with it
 
     return call
 
@@ -49,8 +50,8 @@ def _extend_method(method: Callable[..., dist.Work], general: Callable[..., dist
 def unwrap_tensors(value: Any) -> Any:
     """Return a tensor, or nested lists of tensors, with each result of a functional collective replaced by its values.
 
-    Such a result only wraps its values, and has no memory that a library could read. Torch's dispatcher unwraps it for
-    torch's own groups, but calls of a group that is written in Python do not pass the dispatcher.
+    `_functional_collectives` returns an `AsyncCollectiveTensor`, a wrapper without memory that a library could read.
+    Torch's dispatcher unwraps it for torch's own groups, but a group that is written in Python bypasses the dispatcher.
 
     Raises:
         NotImplementedError: for any other tensor that wraps others, such as a DTensor.
@@ -60,8 +61,8 @@ def unwrap_tensors(value: Any) -> Any:
         return [member if type(member) is Tensor else unwrap_tensors(member) for member in value]
     if kind is Tensor or not _wraps_others(kind):
         return value
-    if hasattr(value, "trigger_wait"):  # the result of a functional collective
-        return value.trigger_wait()
+    if hasattr(value, "trigger_wait"):  # an `AsyncCollectiveTensor`
+        return value.trigger_wait()  # waits for the collective, and returns the plain tensor
     raise NotImplementedError(
         f"collectives and messages take plain tensors, got a {kind.__name__}: give them the tensor that it wraps, such "
         "as to_local() of a DTensor"
@@ -84,7 +85,7 @@ def _unwrap_for(method: Callable[..., dist.Work]) -> Callable[..., dist.Work]:
 
 @cache
 def adapt_functions() -> None:
-    """Adapt the functions of `torch.distributed` that go by a backend's name. Other groups see no change."""
+    """Patch, once, the functions of `torch.distributed` that depend on a backend name. Other groups see no change."""
     _adapt_monitored_barrier()
     _adapt_new_group()
 
@@ -121,7 +122,7 @@ def _adapt_new_group() -> None:
     def new_group(*args: Any, **kwargs: Any) -> Any:
         call = signature.bind(*args, **kwargs)
         if _is_ours(dist.group.WORLD):
-            call.arguments["backend"] = None
+            call.arguments["backend"] = None  # the new group inherits the backend of the default group
         return original(*call.args, **call.kwargs)
 
     replace_everywhere(original, new_group)

@@ -1,8 +1,8 @@
 """The route of a point-to-point message between GPUs, which real and simulated process groups choose in the same way.
 
-NCCL has no tags and no receive from any rank, and it deadlocks unless both ranks keep one order. So a message goes over
-NCCL only between ranks for which the algorithm promises that order (`Preflight.direct_pairs`). All other messages are
-copied to the host and sent over gloo.
+NCCL has no tags and no receive from any rank, and it deadlocks unless both ranks issue their messages in one order. So
+a message goes over NCCL ("directly") only if it has the default tag 0, and the algorithm promises that order for the
+two ranks (`Preflight.direct_pairs`). All other messages are copied to the host and sent over gloo.
 """
 
 from collections.abc import Collection, Sequence
@@ -52,7 +52,11 @@ class Routes:
 
 
 def begin(operation: dist.P2POp) -> dist.Work:
-    """Begin one send or receive of a batch. `P2POp` has made the checks that `isend` and `irecv` would repeat."""
+    """Begin one send or receive of a batch.
+
+    A plain tensor goes straight to the group, since `P2POp` has made the checks that `isend` and `irecv` would repeat.
+    Subclasses and complex tensors go through those two functions, which treat them specially.
+    """
     if type(operation.tensor) is torch.Tensor and not operation.tensor.is_complex():
         method = operation.group.recv if operation.op is dist.irecv else operation.group.send
         return method([operation.tensor], operation.group_peer, operation.tag)
@@ -74,8 +78,9 @@ def hand_batches_to_groups() -> None:
     def batch_isend_irecv(p2p_op_list: list[dist.P2POp]) -> list[dist.Work]:
         operations = p2p_op_list if isinstance(p2p_op_list, list) else []
         groups = {getattr(operation, "group", None) for operation in operations}
-        # Invalid arguments, such as operations of several groups, go to torch's own function, which raises the error.
-        batch = getattr(groups.pop(), "batch", original) if len(groups) == 1 else original
+        if len(groups) != 1:  # the argument is invalid, and torch's own function raises the error
+            return original(p2p_op_list)
+        batch = getattr(groups.pop(), "batch", original)
         return batch(p2p_op_list)
 
     replace_everywhere(original, batch_isend_irecv)

@@ -28,7 +28,7 @@ LANES = (STEP, COMPUTE, COMMUNICATION, WAIT)  # the lanes from top to bottom
 MEETING, LOCK, IDLE, PAUSE = "wait for a meeting", "wait for a lock", "idle", "pause"  # names of waits
 DATA = "wait for data"
 
-Event = dict[str, Any]
+Event = dict[str, Any]  # keys of the format: "ph" type, "ts" start, "dur" duration, "pid" worker, "tid" lane
 
 
 class Exchanged(NamedTuple):
@@ -114,7 +114,7 @@ def write(path: Path, clock: str, workers: Mapping[int, WorkerTimeline]) -> Writ
     # At equal times a send comes first, so that its arrow starts there. A longer slice precedes those within it.
     slices.sort(key=lambda event: (event["ts"], event["name"] != "send", -event["dur"]))
     names = [*_name_workers({rank: worker.name for rank, worker in workers.items()}), *_name_lanes(slices)]
-    until_ns = until_s * 1e9
+    until_ns = until_s * 1e9  # the slices' times are whole nanoseconds until the loop below converts them
     room = max(0, MAX_EVENTS - len(names) - 1)  # one event is reserved for the mark at the end
     if len(slices) > room:
         until_ns = min(until_ns, slices[room]["ts"])
@@ -155,7 +155,8 @@ def merged(intervals: np.ndarray) -> np.ndarray:
     begins, ends = intervals[np.argsort(intervals[:, 0], kind="stable")].T
     reached = np.maximum.accumulate(ends)  # the latest end so far
     starts_group = np.concatenate([[True], begins[1:] > reached[:-1]])  # a group is a series of overlapping intervals
-    return np.column_stack([begins[starts_group], reached[np.concatenate([starts_group[1:], [True]])]])
+    ends_group = np.concatenate([starts_group[1:], [True]])
+    return np.column_stack([begins[starts_group], reached[ends_group]])
 
 
 def exposed(intervals: Iterable[tuple[float, float]], busy: np.ndarray) -> Iterator[tuple[int, float, float]]:
@@ -171,14 +172,14 @@ def exposed(intervals: Iterable[tuple[float, float]], busy: np.ndarray) -> Itera
     >>> list(exposed([(0.0, 4.0), (3.0, 6.0)], np.array([[1.0, 2.0]])))
     [(0, 0.0, 1.0), (0, 2.0, 4.0), (1, 4.0, 6.0)]
     """
-    gap_begins = [-inf, *busy[:, 1].tolist()]
+    gap_begins = [-inf, *busy[:, 1].tolist()]  # the gaps lie before, between and after the busy intervals
     gap_ends = [*busy[:, 0].tolist(), inf]
     free_s = -inf  # the latest end of the earlier intervals
     for index, (begin, end) in enumerate(intervals):
         if begin == end:
             yield index, begin, end
         begin = max(begin, free_s)
-        gap = bisect_right(gap_ends, begin)
+        gap = bisect_right(gap_ends, begin)  # the first gap that ends after `begin`
         while begin < end and gap < len(gap_ends) and gap_begins[gap] < end:
             yield index, max(begin, gap_begins[gap]), min(end, gap_ends[gap])
             gap += 1
@@ -195,8 +196,9 @@ def _find_cutoff_s(workers: Sequence[WorkerTimeline]) -> float:
 
 
 def _make_slices(rank: int, worker: WorkerTimeline, until_s: float) -> Iterator[Event]:
-    """Yield a worker's activities that began before `until_s`, in whole nanoseconds."""
-    ends = [*worker.steps_s[1:], max(worker.finish_s, *worker.steps_s[-1:], 0.0)]  # a step ends where the next begins
+    """Yield a worker's activities that began before `until_s`. Rows number the lanes of one category."""
+    last_begin_s = worker.steps_s[-1] if len(worker.steps_s) else 0.0
+    ends = [*worker.steps_s[1:], max(worker.finish_s, last_begin_s, 0.0)]  # a step ends where the next begins
     for step, (begin_s, end_s) in enumerate(zip(worker.steps_s, ends, strict=False)):
         if begin_s < until_s:
             yield _make_slice(rank, STEP, 0, f"step {step}", begin_s, end_s)
@@ -204,11 +206,13 @@ def _make_slices(rank: int, worker: WorkerTimeline, until_s: float) -> Iterator[
     for row, intervals in enumerate(streams):
         for begin_s, end_s in intervals.tolist():
             yield _make_slice(rank, COMPUTE, row, "compute", begin_s, end_s)
-    lanes_free_s: list[float] = []  # the time at which each communication lane is free again
+    free_s_by_row: dict[int, float] = {}  # the time at which each communication lane is free again
     exchanges = [exchange for exchange in worker.exchanges if exchange.came_s < until_s]
     for exchange in sorted(exchanges, key=lambda exchange: exchange.begin_s):
-        row = next((i for i, free_s in enumerate(lanes_free_s) if free_s <= exchange.begin_s), len(lanes_free_s))
-        lanes_free_s[row : row + 1] = [exchange.end_s]  # this appends a lane if none is free
+        row = 0  # take the first lane that is free, or else a new one
+        while row in free_s_by_row and free_s_by_row[row] > exchange.begin_s:
+            row += 1
+        free_s_by_row[row] = exchange.end_s
         details: Event = {"exchange": exchange.number, "bytes": exchange.size_bytes}
         if exchange.call:
             details["call"] = exchange.call
@@ -249,7 +253,7 @@ def _connect_exchanges(slices: Sequence[Event]) -> None:
         if "exchange" in event.get("args", ()):
             exchanges.setdefault(event["args"]["exchange"], []).append(event)
     for number, parts in exchanges.items():
-        size_bytes = max(part["args"]["bytes"] for part in parts)
+        size_bytes = max(part["args"]["bytes"] for part in parts)  # a worker that only receives has recorded 0
         travelling = [part for part in parts if part["cat"] == COMMUNICATION]
         for part in parts:
             part["args"] = part["args"] | {"bytes": size_bytes}
@@ -265,16 +269,21 @@ def _name_workers(names: Mapping[int, str]) -> Iterator[Event]:
 
 
 def _name_lanes(slices: Iterable[Event]) -> Iterator[Event]:
-    """Give each lane a thread id above all process ids, and yield the events that name and order the lanes."""
-    lanes = sorted({(event["pid"], LANES.index(event["tid"][0]), event["tid"][1]) for event in slices})
-    first_id = 1 + max((rank for rank, _, _ in lanes), default=0)
-    numbers = {(rank, (LANES[lane], row)): first_id + number for number, (rank, lane, row) in enumerate(lanes)}
-    for (rank, (name, row)), number in numbers.items():
-        metadata = {"ph": "M", "pid": rank, "tid": number}
-        yield metadata | {"name": "thread_name", "args": {"name": f"{name} {row + 1}" if row else name}}
-        yield metadata | {"name": "thread_sort_index", "args": {"sort_index": number}}
+    """Replace each slice's "tid", a (category, row), by a thread id. Yield the events that name and order the lanes."""
+    lanes = set()
     for event in slices:
-        event["tid"] = numbers[event["pid"], event["tid"]]
+        category, row = event["tid"]
+        lanes.add((event["pid"], LANES.index(category), row))  # these tuples sort the lanes from top to bottom
+    first_id = 1 + max((rank for rank, _, _ in lanes), default=0)  # thread ids lie above all process ids
+    thread_ids = {}
+    for thread_id, (rank, category_index, row) in enumerate(sorted(lanes), start=first_id):
+        category = LANES[category_index]
+        thread_ids[rank, (category, row)] = thread_id
+        metadata = {"ph": "M", "pid": rank, "tid": thread_id}
+        yield metadata | {"name": "thread_name", "args": {"name": f"{category} {row + 1}" if row else category}}
+        yield metadata | {"name": "thread_sort_index", "args": {"sort_index": thread_id}}
+    for event in slices:
+        event["tid"] = thread_ids[event["pid"], event["tid"]]
 
 
 def _mark_end(until_ns: float, slices: Sequence[Event]) -> Iterator[Event]:

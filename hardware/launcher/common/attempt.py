@@ -53,7 +53,7 @@ def with_spawns(parent: Attempt, spawns: Sequence[Attempt]) -> Attempt:
     """
     if not spawns:
         return parent
-    starts_s = accumulate((spawn.end_s for spawn in spawns), initial=parent.start_s)
+    starts_s = accumulate((spawn.end_s for spawn in spawns), initial=parent.start_s)  # `end_s` is a spawn's duration
     *earlier, last = [replace(spawn, start_s=start_s) for spawn, start_s in zip(spawns, starts_s, strict=False)]
     notes = [note for attempt in (parent, *spawns) for note in attempt.notes]
     if parent.steps_s:
@@ -61,6 +61,7 @@ def with_spawns(parent: Attempt, spawns: Sequence[Attempt]) -> Attempt:
         notes.append(f"the record has the steps of the spawned ranks, and not the {num_steps} of their parent")
     if parent.failure is None and last.failure is not None:
         notes.append(f"the script went on after its last spawn had failed: {last.failure}")
+    # If only the parent has logged to W&B, its values count as logged at the end of the last spawn.
     logged = last.logged or [Logged(last.end_s, len(last.steps_s), call.values) for call in parent.logged]
     return replace(last, failure=parent.failure, notes=list(dict.fromkeys(notes)), logged=logged, earlier=earlier)
 
@@ -71,7 +72,8 @@ def last_of_all(steps_s: Sequence[Sequence[float]]) -> list[float]:
     >>> last_of_all([[1.0, 2.0, 3.0], [1.5, 3.5], []])
     [1.5, 3.5, 3.5]
     """
-    return list(accumulate(map(max, zip_longest(*steps_s, fillvalue=0.0)), max))  # the times never decrease
+    latest_s = map(max, zip_longest(*steps_s, fillvalue=0.0))  # for each step, over the ranks that took it
+    return list(accumulate(latest_s, max))  # a running maximum, since a slow rank may have taken fewer steps
 
 
 def measured(steps_s: Sequence[float], end_s: float) -> tuple[float, float]:

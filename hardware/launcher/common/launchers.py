@@ -31,24 +31,24 @@ class Launcher(NamedTuple):
     no_rank_flag: str = ""
 
 
-_OF_TORCH = ["-m", "--module", "--standalone", "--no-python", "--run-path", "--virtual-local-rank"]
-_COMMON = {"-m": "-m", "--module": "-m", "--no-python": "--no-python"}
-TORCHRUN = Launcher("torchrun", _OF_TORCH)
-_LEGACY = Launcher("torch.distributed.launch", _OF_TORCH, None, "--local-rank", "--use-env")
+_TORCH_SWITCHES = ["-m", "--module", "--standalone", "--no-python", "--run-path", "--virtual-local-rank"]
+_COMMON = {"-m": "-m", "--module": "-m", "--no-python": "--no-python"}  # switches of DeepSpeed and Accelerate
+TORCHRUN = Launcher("torchrun", _TORCH_SWITCHES)
+_LEGACY = Launcher("torch.distributed.launch", _TORCH_SWITCHES, rank_flag="--local-rank", no_rank_flag="--use-env")
 _DEEPSPEED = Launcher(
     "deepspeed",
     [*_COMMON, "--no-ssh", "--no-ssh-check", "--force-multi", "--elastic-training", "--bind-cores-to-rank", "-q"],
-    _COMMON
+    flags=_COMMON
     | dict.fromkeys(("--num-gpus", "--num-accelerators"), "--nproc-per-node")
     | {"--num-nodes": "--nnodes", "--master-addr": "--master-addr", "--master-port": "--master-port"}
     | dict.fromkeys(("--node-rank", "--no-ssh", "--no-ssh-check", "-q"), ""),
-    "--local_rank",
-    "--no-local-rank",
+    rank_flag="--local_rank",
+    no_rank_flag="--no-local-rank",
 )
 ACCELERATE = Launcher(
     "accelerate launch",
     [*_COMMON, "--multi-gpu", "--cpu", "--tpu", "--same-network", "--debug", "--quiet", "-q", "--enable-cpu-affinity"],
-    _COMMON
+    flags=_COMMON
     | {"--num-processes": "--num-workers", "--max-restarts": "--max-restarts"}
     | dict.fromkeys(("--multi-gpu", "--num-machines", "--machine-rank", "--same-network", "--quiet", "-q"), "")
     | dict.fromkeys(("--main-process-ip", "--main-process-port", "--rdzv-backend"), ""),
@@ -73,7 +73,7 @@ class Translated(NamedTuple):
         flags: the flags before the script.
         script: the script and its arguments.
         variables: what the launcher would add to the environment, as NAME=value.
-        known, unknown: the typed flags that have a counterpart here, with their values, and those that have none.
+        known, unknown: the flags as the user typed them: those that we translate, with values, and those we cannot.
         rank_flag: see `Launcher`.
     """
 
@@ -87,6 +87,7 @@ class Translated(NamedTuple):
 
     def refusal(self, own_flags: Sequence[str] = ()) -> UserError:
         """Return an error that says what to type, given the other flags of `twinclock launch`."""
+        # Our flags cannot express `rank_flag`, so such a launcher stays in the command: `twinclock launch deepspeed`.
         flags = [self.launcher.name, *self.known] if self.rank_flag else self.flags
         words = [*own_flags, *flags, *(self.script or ["train.py"])]
         command = shlex.join([*self.variables, "twinclock", "launch", *words])
@@ -109,14 +110,11 @@ def translated(command: Sequence[str]) -> Translated | None:
         rest = rest[1:]
     if (launcher := _LAUNCHERS.get(name)) is None:
         return None
-    translation = Translated(launcher, [], rest, [], [], [], launcher.rank_flag)  # the loop fills the empty lists
-    while rest and rest[0].startswith("-") and rest[0] != "--":  # what remains of `rest` is the script's command
-        typed, has_value, value = rest.pop(0).partition("=")
+    # The loop moves the flags from `rest` into the empty lists. What remains of `rest` is the script's command.
+    translation = Translated(launcher, [], rest, [], [], [], launcher.rank_flag)
+    while rest and rest[0].startswith("-") and rest[0] != "--":
+        typed, values = _pop_flag(rest, launcher)
         flag = typed.replace("_", "-")
-        is_switch = flag in launcher.switches or flag.startswith("--use-") or flag == launcher.no_rank_flag
-        attached = [value] if has_value else []
-        takes_next_word = bool(rest) and not has_value and not is_switch
-        values = [rest.pop(0)] if takes_next_word else attached
         our_flag = flag if launcher.flags is None else launcher.flags.get(flag)
         if flag == launcher.no_rank_flag:
             translation = translation._replace(rank_flag="")
@@ -132,8 +130,18 @@ def translated(command: Sequence[str]) -> Translated | None:
     else:
         drop_dashes(rest)
     if launcher is _DEEPSPEED and "--nnodes" in translation.flags and "--nproc-per-node" not in translation.flags:
-        translation.flags.extend(["--nproc-per-node", "gpu"])
+        translation.flags.extend(["--nproc-per-node", "gpu"])  # by default, DeepSpeed starts a rank for each GPU
     return translation
+
+
+def _pop_flag(words: list[str], launcher: Launcher) -> tuple[str, list[str]]:
+    """Remove `--flag=value`, `--flag value` or `--switch` from the front. Return its name as typed, and its values."""
+    typed, has_value, value = words.pop(0).partition("=")
+    if has_value:
+        return typed, [value]
+    flag = typed.replace("_", "-")
+    is_switch = flag in launcher.switches or flag.startswith("--use-") or flag == launcher.no_rank_flag
+    return typed, [words.pop(0)] if words and not is_switch else []
 
 
 def drop_dashes(script: list[str]) -> None:
@@ -177,8 +185,9 @@ def _refuse_launcher(command: Any) -> None:
     if not isinstance(command, list | tuple):
         return
     words = [os.fsdecode(word) if isinstance(word, bytes) else str(word) for word in command]
-    for index, previous in enumerate(["&&", *words][:-1]):  # the first word is a program, like one behind &&
-        is_program = re.fullmatch(r"&&|-m|env|exec|nohup|\w+=.*|.*;|.*python[\d.]*", previous)
+    for index in range(len(words)):
+        # A word names a program if it comes first, or follows `&&`, `;`, NAME=value, or a word that runs a program.
+        is_program = index == 0 or re.fullmatch(r"&&|-m|env|exec|nohup|\w+=.*|.*;|.*python[\d.]*", words[index - 1])
         translation = translated(words[index:]) if is_program else None
         if translation and translation.script:
             raise translation.refusal()

@@ -34,8 +34,10 @@ class MemoryGuard:
         Raises:
             UserError: if the ranks would reach the reserve before the next check, at their current rate of growth.
         """
-        before, self._free_bytes = self._free_bytes, free_bytes()
-        if self._free_bytes - max(0, before - self._free_bytes) >= self._reserve_bytes:
+        previous_free_bytes = self._free_bytes
+        self._free_bytes = free_bytes()
+        growth_bytes = max(0, previous_free_bytes - self._free_bytes)  # as much may be taken again by the next check
+        if self._free_bytes - growth_bytes >= self._reserve_bytes:
             return
         if (held_bytes := _count_held_bytes(os.getpid())) > self._reserve_bytes:  # otherwise ending them would not help
             raise UserError(
