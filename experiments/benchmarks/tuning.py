@@ -1,14 +1,14 @@
 """Measures how good the answers of `twinclock tune` are: python -m experiments.benchmarks.tuning [PROBLEM ...].
 
-Prints one JSON line. Runs are `all_reduce` on one worker, whose values are those of any workers with its global batch.
+Prints one JSON line. All runs use `all_reduce` on one worker, which learns as several with the same global batch do.
 
-    from_far      the epochs with the learning rate that is found from 100 times too small and too large, over those
-                  with the best of a full grid; all with five fresh seeds. Time is proportional to epochs here.
-    steps_error   steps predicted from three tuned batches / steps of a tuning for another batch - 1
-    holds         whether the fit holds, without which `twinclock tune` predicts nothing
+    from_far      tuning starts from a learning rate 100 times too small, and from one 100 times too large. For each
+                  answer: its epochs to the target over those of a full grid's best rate, with five fresh seeds
+    steps_error   the relative error of the steps that a fit to three tuned batch sizes predicts for another size
+    holds         whether that fit is good enough; otherwise `twinclock tune` predicts nothing
 
-Only `svm` and `digits_mlp` had no part in developing the search and the fit, and the latter is close to a case that
-had. The predicted batches lie between the tuned ones. The benchmark takes about 10 minutes.
+The search and the fit were developed on all problems but `svm` and `digits_mlp`, and on a case close to the latter.
+The predicted batches lie between the tuned ones. Time is proportional to epochs. The benchmark takes about 10 minutes.
 
 On any processor, `steps_error` is 5% in the median and +11% at worst. The fit does not hold for `least_squares`.
 """
@@ -48,13 +48,14 @@ def row_of(name: str, batch: int, *more: str) -> Row:
     """Return the tuner's `Row`, which is one case to tune, for a problem, a global batch and `more` settings."""
     common = "algorithm=all_reduce hardware=sim_ethernet hardware.num_workers=1 tracking=files"
     settings = f"{common} problem={name} {PROBLEMS[name]} algorithm.batch_size={batch}".split()
-    rows, _ = rows_of([*settings, *more], [], None)
+    rows, _ = rows_of([*settings, *more], keys=[], config_dir=None)
     return rows[0]
 
 
 def best_of(row: Row, near: Tuned | None = None) -> Tuned:
     """Tune a row, running its trials one after another. The learning rate of `near` is tried first."""
-    return driven(tuned(row.question, near), lambda trials: list(map(run_trial, trials)))
+    search = tuned(row.question, near)  # a generator that yields lists of trials, and is sent their results
+    return driven(search, lambda trials: list(map(run_trial, trials)))
 
 
 @cache
@@ -63,7 +64,7 @@ def steps_of(name: str, batch: int, rate: float, most_epochs: float) -> list[flo
     row = row_of(name, batch)
     steps = []
     for seed in SEEDS:
-        trial = Trial(row.cheap, ((RATE, rate),), seed, most_epochs)  # `cheap` is the same run, for counting epochs
+        trial = Trial(row.cheap, ((RATE, rate),), seed, most_epochs)  # `cheap` is the run on quickly simulated hardware
         steps.append(run_trial(trial).epochs / row.question.step_epochs)
         if steps[-1] == math.inf:
             return [math.inf]
@@ -76,7 +77,9 @@ def measured(name: str) -> dict[str, Any]:
     for batch in sorted(FITTED + PREDICTED):
         previous = best[max(best)] if best else None  # the tuning of the next smaller batch
         best[batch] = best_of(row_of(name, batch), near=previous)
-    steps = {batch: steps_of(name, batch, tuning.best.rate, 5 * tuning.best.epochs) for batch, tuning in best.items()}
+    steps = {}  # by batch, each fresh seed's steps to the target with the tuned learning rate
+    for batch, tuning in best.items():
+        steps[batch] = steps_of(name, batch, tuning.best.rate, most_epochs=5 * tuning.best.epochs)
     reached = [batch for batch in steps if math.inf not in steps[batch]]  # all seeds have reached the target
     fit = fitted({batch: steps[batch] for batch in FITTED if batch in reached}, partial(student, CONFIDENCE))
     errors: list[float] = []
@@ -87,7 +90,8 @@ def measured(name: str) -> dict[str, Any]:
     optimum = best[FAR_BATCH].best
     far_starts = [f"{RATE}={optimum.rate * factor}" for factor in (0.01, 100)]
     far_rates = [best_of(row_of(name, FAR_BATCH, start)).best.rate for start in far_starts]
-    rates = {*far_rates, *(rate_at(point_of(optimum.rate) + offset) for offset in range(-GRID, GRID + 1))}
+    centre = point_of(optimum.rate)  # the tuner numbers its grid of learning rates with integers
+    rates = {*far_rates, *(rate_at(point) for point in range(centre - GRID, centre + GRID + 1))}
     grid = {rate: geometric_mean(steps_of(name, FAR_BATCH, rate, 3 * optimum.epochs)) for rate in rates}
     far = [round(grid[rate] / min(grid.values()), 3) for rate in far_rates]
     return {"from_far": far, "holds": bool(fit and fit.holds), "steps_error": [round(error, 3) for error in errors]}

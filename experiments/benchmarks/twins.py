@@ -50,7 +50,7 @@ MODULE = "experiments.benchmarks.twin_models"
 
 
 def make_case(name: str) -> Case:
-    """Return the settings of a case, without its hardware."""
+    """Return the settings of the case named "problem:algorithm", without its hardware."""
     problem, algorithm = name.split(":")
     if problem == "mnist1d":
         return Case(algorithm, epochs=0.3, problem=problem, settings=("target.loss=null",))
@@ -77,13 +77,16 @@ def time_epochs(runs: Runs) -> tuple[float, float]:
 
 def measure_case(case: Case, runs: int, folder: Path) -> dict[str, Any]:
     """Run a case for real, and as a twin, which simulates it on a model of this machine. Return the twin's errors."""
-    real = Runs(case, "cpu", folder / "real", 0)
-    pairs_s = [time_epochs(real) for _ in range(runs // 2)]  # half of the real runs precede the twin's timing
+    real = Runs(case, "cpu", folder / "real", number=0)
+    pairs_s = [time_epochs(real) for _ in range(runs // 2)]  # each pair is (the case's epoch, its baseline's epoch)
+    # Building a twin times real steps of the case and its baseline. That happens between the real runs, so that both
+    # see the machine in a similar state.
     with_baseline = replace(case, settings=(*case.settings, "baseline=auto"))
-    twins = Runs(with_baseline, TWIN, folder / "twins", 0)  # this times the steps of the run and its baseline
+    twins = Runs(with_baseline, TWIN, folder / "twins", number=0)
     pairs_s += [time_epochs(real) for _ in range(runs - runs // 2)]
     twin_s, twin_baseline_s = time_epochs(twins)
-    twins.setup = replace(twins.setup, scaling=Scaling())  # forgets the timed steps, so only operators' prices count
+    # Simulate again without those timed steps, so that only the calibrated costs ("prices") of the operators count.
+    twins.setup = replace(twins.setup, scaling=Scaling())
     priced_s, priced_baseline_s = time_epochs(twins)
     epochs_s = [epoch_s for epoch_s, _ in pairs_s]
     speedups = [baseline_s / epoch_s for epoch_s, baseline_s in pairs_s]

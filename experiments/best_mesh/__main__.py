@@ -21,10 +21,11 @@ COMMON = (
     "algorithm/optimizer=adamw",
     "hardware=sim_dgx",
     "hardware/compute=h100",
-    "hardware.protocol.algorithms={all_reduce: pipelined_ring}",  # ranks of a tree are not alike
+    # The prediction simulates one rank for all that act alike. Ranks in a ring do, and ranks in a tree do not.
+    "hardware.protocol.algorithms={all_reduce: pipelined_ring}",
     "hardware.network.inside_bandwidth_bytes_per_s=4.5e11",  # from the data sheet
     "hardware.protocol.inside_bytes_per_s=null",  # wire protocols are chosen by size alone
-    "hardware.protocol.device_share=0",  # communication that is hidden costs nothing
+    "hardware.protocol.device_share=0",  # communication does not slow down the computation that runs beside it
     "hardware.protocol.network_ramp_s=0",  # links between hosts run at their rate at once
     f"hardware.num_workers={DEVICES}",
     "problem=transformer_70b",
@@ -50,7 +51,8 @@ def case(tensor: int, pipeline: int, checkpointing: bool) -> Case:
 
 
 CASES = [case(tensor, pipeline, checkpointing=True) for tensor, pipeline in product(TENSOR, PIPELINE)]
-CASES += [case(TENSOR[-1], pipeline, checkpointing=False) for pipeline in PIPELINE]  # others do not fit
+# Without checkpointing, only the meshes with the most tensor parallelism can fit into memory.
+CASES += [case(TENSOR[-1], pipeline, checkpointing=False) for pipeline in PIPELINE]
 
 
 def best(rows: Sequence[Row], **labels: object) -> Row | None:

@@ -1,6 +1,7 @@
 """python -m experiments.bounded_staleness: shows which workers wait, under jitter and with a permanent straggler.
 
-"SSP s" is a stale synchronous server, whose workers may be s pushes ahead. "SSP 0" is bulk synchronous (BSP).
+"SSP s" is a stale synchronous server, whose workers may push up to s gradients more than the slowest one.
+"SSP 0" is bulk synchronous (BSP). In this file, a `step` is a step size, that is, a learning rate.
 """
 
 import sys
@@ -17,7 +18,7 @@ from harness.compare.plots.style import BLUE, GREEN, GREY, ORANGE, Axis
 
 WORKERS, BATCH = 8, 16
 STEPS = (0.05, 0.07, 0.1, 0.14, 0.2)  # learning rates for one batch; under jitter each method uses its best
-SAME = 0.07  # the learning rate with a straggler
+SAME = 0.07  # the learning rate that all methods share with a straggler, and when throughputs are compared
 SITUATIONS = {"jitter": "hardware.compute.jitter=exponential", "straggler": "hardware.stragglers={3: 5.0}"}
 SERVER = "algorithm=parameter_server"
 METHODS: dict[str, tuple[str, ...]] = {
@@ -30,7 +31,7 @@ METHODS["all-reduce"] = ("algorithm=all_reduce",)
 # A method that averages batches multiplies its learning rate by their number (linear scaling).
 AVERAGED = {"backup 1": WORKERS - 1, "AD-PSGD": WORKERS, "all-reduce": WORKERS}
 EPOCHS = 8
-LONGER = 24  # the epochs of runs that show how much remains of SSP's head start of s pushes
+LONGER = 24  # SSP gets s pushes ahead of a straggler only once; runs of this many epochs show that gain fading
 
 
 def case(situation: str, method: str, step: float, seed: int, epochs: int = EPOCHS) -> Case:
@@ -70,19 +71,18 @@ def throughput(rows: Sequence[Row], situation: str, method: str, epochs: int = E
 
 
 def figures(rows: Sequence[Row]) -> Figures:
-    """Return the speedups and throughputs. Under jitter, add the best rates, and the updates relative to BSP's.
-
-    With a straggler, a longer run shows how much of a head start remains.
-    """
+    """Return the speedups and throughputs. Under jitter, add the best rates, and the updates relative to BSP's."""
     quoted: Figures = {}
     for situation in SITUATIONS:
         quoted[situation] = {method: speedup(rows, situation, method) for method in METHODS if method != "SSP 0"}
     best = {method: chosen(rows, "jitter", method) for method in METHODS}
     quoted["best_step"] = {method: runs[0]["step"] for method, runs in best.items()}
-    epochs = {method: mean(runs, "stat/epochs_to_target") for method, runs in best.items()}
-    quoted["updates"] = {name: epochs[name] / epochs["SSP 0"] for name in ("SSP 3", "SSP 10")}
-    same = {name: mean(rows, "stat/epochs_to_target", situation="jitter", method=name, step=SAME) for name in METHODS}
-    quoted["updates_same_step"] = {name: same[name] / same["SSP 0"] for name in ("SSP 3", "SSP 10")}
+    # SSP and BSP make one update for each batch, so the ratio of their epochs to the target is that of their updates.
+    key = "stat/epochs_to_target"
+    at_best_rate = {method: mean(runs, key) for method, runs in best.items()}
+    quoted["updates"] = {method: at_best_rate[method] / at_best_rate["SSP 0"] for method in ("SSP 3", "SSP 10")}
+    at_same_rate = {method: mean(rows, key, situation="jitter", method=method, step=SAME) for method in METHODS}
+    quoted["updates_same_step"] = {name: at_same_rate[name] / at_same_rate["SSP 0"] for name in ("SSP 3", "SSP 10")}
     quoted["jitter_throughput"] = {name: throughput(rows, "jitter", name) for name in ("SSP 3", "SSP 10")}
     quoted["straggler_throughput"] = {}
     for method in ("SSP 3", "SSP 10"):
@@ -99,10 +99,7 @@ BARS = {
     "all-reduce": "all-reduce",
     "AD-PSGD, ring": "AD-PSGD",
 }
-TITLES = {
-    "jitter": "The times of batches are random",
-    "straggler": "One worker is always 5 times as slow",
-}
+TITLES = {"jitter": "The times of batches are random", "straggler": "One worker is always 5 times as slow"}
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:

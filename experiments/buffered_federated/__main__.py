@@ -18,23 +18,17 @@ from harness.compare.plots.panels import side_by_side
 from harness.compare.plots.style import BLUE, GREY, Axis
 
 CLIENTS = 100
-COMMON = (
-    f"algorithm.num_clients={CLIENTS}",
-    "algorithm.local_epochs=3",
-    "algorithm.batch_size=14",
-    "algorithm.learning_rate=0.2",
-    "algorithm/partition=dirichlet",
-    *FEW_ROWS,
-)
-BUFFER = 10  # K
+_LOCAL_TRAINING = ("algorithm.local_epochs=3", "algorithm.batch_size=14", "algorithm.learning_rate=0.2")
+COMMON = (f"algorithm.num_clients={CLIENTS}", *_LOCAL_TRAINING, "algorithm/partition=dirichlet", *FEW_ROWS)
+BUFFER = 10  # K; it is also the default concurrency below, at which a step of either method takes as many trips
 FEDAVG = "FedAvg"
 FEDBUFF = f"FedBuff, K = {BUFFER}"
 METHODS = {
     FEDAVG: ("algorithm=federated",),
     FEDBUFF: ("algorithm=fedbuff", f"algorithm.buffer_size={BUFFER}", "algorithm.staleness_exponent=0.5"),
 }
-DEVICES = ("classes",)  # options of `algorithm/devices`, which sets the speeds of the clients
-# The epochs of a run, by concurrency and method. They leave room to decide whether it has crossed the target.
+DEVICES = ("classes",)  # options of `algorithm/devices`; "classes" gives each client one of three speeds
+# The epochs of a run, by concurrency and method. They are enough to tell whether the run reaches the target.
 EPOCHS = {10: {FEDAVG: 15, FEDBUFF: 15}, 50: {FEDAVG: 39, FEDBUFF: 30}}
 SERVER_RATES = (1.4, 2.0, 3.0)  # each method uses its best at each concurrency
 

@@ -18,19 +18,15 @@ BYTES_PER_S = 0.941 * 1.25e9  # a port's payload rate
 WORKERS = (1, 2, 4, 8, 16, 32, 64)
 LATENCIES_S = (1e-5, 5e-5, 2e-4)
 LENGTH = ("budget.epochs=14", *TO_TARGET, "algorithm.learning_rate=0.8")
-CASES = [
-    Case(
-        {"latency_s": latency_s, "workers": workers},
-        (
-            "algorithm=all_reduce",
-            f"algorithm.batch_size={GLOBAL_BATCH // workers}",
-            f"hardware.num_workers={workers}",
-            f"hardware.network.latency_s={latency_s}",
-            *LENGTH,
-        ),
-    )
-    for latency_s, workers in product(LATENCIES_S, WORKERS)
-]
+
+
+def _make_case(latency_s: float, workers: int) -> Case:
+    algorithm = ("algorithm=all_reduce", f"algorithm.batch_size={GLOBAL_BATCH // workers}")
+    hardware = (f"hardware.num_workers={workers}", f"hardware.network.latency_s={latency_s}")
+    return Case({"latency_s": latency_s, "workers": workers}, (*algorithm, *hardware, *LENGTH))
+
+
+CASES = [_make_case(latency_s, workers) for latency_s, workers in product(LATENCIES_S, WORKERS)]
 
 
 def speedup(rows: Sequence[Row], latency_s: float, workers: int) -> float:

@@ -1,8 +1,8 @@
 """python -m experiments.gossip_crossover: shows at which latencies and bandwidths averaging with two neighbours pays.
 
-All methods here are in lockstep, without jitter: every step takes the same time, whatever its values, and values do not
-depend on the network. So whole runs measure the epochs to the target, short ones the samples per second, and the time
-to the target is their quotient, plus the final average of the models (docs/reference/metrics.md).
+All methods here are in lockstep, without jitter: all steps take the same time, and the network does not change what is
+learned. So whole runs measure the epochs to the target, and short ones the time of an epoch on each network. The time
+to the target is their product, plus the time to average the workers' models at the end (docs/reference/metrics.md).
 """
 
 import sys
@@ -66,22 +66,23 @@ def epochs(rows: Sequence[Row], method: str) -> float:
 
 def speedup(rows: Sequence[Row], method: str, latency_s: float, bandwidth: float) -> float:
     """Return the speedup in time to the target over all-reduce."""
-    place = {"latency_s": latency_s, "bandwidth_bytes_per_s": bandwidth}
-    return _compute_time_s(rows, "all-reduce", place) / _compute_time_s(rows, method, place)
+    labels = {"latency_s": latency_s, "bandwidth_bytes_per_s": bandwidth}
+    return _compute_time_s(rows, "all-reduce", labels) / _compute_time_s(rows, method, labels)
 
 
-def _compute_time_s(rows: Sequence[Row], method: str, place: Row) -> float:
-    """Return the time to the target on the network with the labels `place`, plus the final average of the models."""
-    (timed,) = where(rows, method=method, **place)
-    return timed["perf/time_per_epoch_s"] * epochs(rows, method) + timed.get(EXCHANGE, 0.0)
+def _compute_time_s(rows: Sequence[Row], method: str, network_labels: Row) -> float:
+    """Return the time to the target on one network. Gossip's includes `EXCHANGE`, the final average of its models."""
+    (short_run,) = where(rows, method=method, **network_labels)
+    return short_run["perf/time_per_epoch_s"] * epochs(rows, method) + short_run.get(EXCHANGE, 0.0)
 
 
 def crossings(places: Sequence[float], gains: Sequence[float]) -> list[float]:
     """Return the x at which the curve of `gains` over `places` passes 1, interpolated on a logarithmic x axis."""
     crossed_at = []
-    for (left, before), (right, after) in pairwise(zip(places, gains, strict=True)):
-        if (before < 1) != (after < 1):
-            crossed_at.append(left * (right / left) ** ((1 - before) / (after - before)))
+    for (left_x, left_gain), (right_x, right_gain) in pairwise(zip(places, gains, strict=True)):
+        if (left_gain < 1) != (right_gain < 1):
+            frac = (1 - left_gain) / (right_gain - left_gain)  # how far from the left point the gain is 1
+            crossed_at.append(left_x * (right_x / left_x) ** frac)
     return crossed_at
 
 

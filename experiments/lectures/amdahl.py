@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import numpy as np
 import plotly.graph_objects as go
 
-from experiments.lectures.lecture import THROUGHPUT, WORKERS, Lecture, Row, by, format_factor, name_clock, where
+from experiments.lectures.lecture import THROUGHPUT, WORKERS, Lecture, Row, by, format_factor, name_clock
 from harness.compare.plots.bars import stacked
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
@@ -54,16 +54,17 @@ def _draw_speedups(rows: Sequence[Row]) -> go.Figure:
     ticks = counts
     law = fitted(rows)
     if law is not None and law.contention >= LEAST_SERIAL:
-        ends = [counts[0], BEYOND * counts[-1]]
+        ends = [counts[0], BEYOND * counts[-1]]  # the range of workers over which the law is drawn
         ticks = [*counts, ends[1]]
         curve = np.geomspace(ends[0], ends[1], 60)
         name = f"Amdahl's law, {law.contention:.1%} serial"
-        # The fewest workers that ran may be several, so divide by the speedup that the law gives one worker.
-        measured = {workers: speedup / law.rate for workers, speedup in measured.items()}
-        drawn.append(Line(curve, [law.speedup(count) / law.rate for count in curve], name, ORANGE))
+        # `speedups` is relative to the fewest workers, which may be several. Make it relative to one worker.
+        one_worker_speedup = law.rate
+        measured = {workers: speedup / one_worker_speedup for workers, speedup in measured.items()}
+        drawn.append(Line(curve, [law.speedup(count) / one_worker_speedup for count in curve], name, ORANGE))
         limit = 1 / law.contention
         drawn.append(Line(ends, [limit, limit], f"limit: {written(limit)}x", RED, "dash", width=1, is_guide=True))
-    drawn.append(Line(counts, list(measured.values()), "runs", BLUE, "", "filled"))
+    drawn.append(Line(counts, list(measured.values()), "runs", BLUE, stroke="", marks="filled"))
     x = Axis("workers that divide a batch", log=True, ticks=ticks)
     return lines(drawn, x, Axis(f"speedup in {name_clock(rows)} time", log=True, suffix="x"), "Speedup")
 
@@ -71,15 +72,15 @@ def _draw_speedups(rows: Sequence[Row]) -> go.Figure:
 def _draw_steps(rows: Sequence[Row]) -> go.Figure:
     """Return a bar for the time of a step with each number of workers, divided by what the workers do."""
     updates_per_s = dict(sorted(by(rows, WORKERS, "perf/updates_per_s").items()))
-    name, size = unit([1 / rate for rate in updates_per_s.values()])  # a unit of time, and its seconds
+    unit_name, unit_s = unit([1 / rate for rate in updates_per_s.values()])  # such as ("ms", 0.001)
+    compute_fracs = by(rows, WORKERS, "perf/compute_frac")
     steps = {}
     for workers, rate in updates_per_s.items():
-        computing = by(where(rows, WORKERS, workers), WORKERS, "perf/compute_frac").get(workers)
-        if computing is not None:
-            step = 1 / rate / size
-            parts = {"not computing": (1 - computing) * step, "computing": computing * step}
+        if workers in compute_fracs:
+            step = 1 / rate / unit_s
+            parts = {"not computing": (1 - compute_fracs[workers]) * step, "computing": compute_fracs[workers] * step}
             steps[counted(workers, "worker")] = parts
-    return stacked(steps, Axis(f"{name_clock(rows)} {name}"), "Time of a step", (ORANGE, SKY))
+    return stacked(steps, Axis(f"{name_clock(rows)} {unit_name}"), "Time of a step", (ORANGE, SKY))
 
 
 def lesson(rows: Sequence[Row]) -> str:

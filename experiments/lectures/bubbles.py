@@ -31,6 +31,7 @@ from harness.compare.plots.timelines import FILE
 COUNT = "algorithm.micro_batches"
 IDLE = "perf/idle_frac"
 BUBBLE = "pipeline/bubble_frac"  # the idle share by the formula
+_FAST_NETWORK = ("hardware.network.bandwidth_bytes_per_s=1.25e10", "hardware.network.latency_s=1e-6")
 
 
 class Work(NamedTuple):
@@ -111,9 +112,7 @@ def lesson(rows: Sequence[Row]) -> str:
     fewest = min(throughputs)
     most = max(throughputs)
     best = max(throughputs, key=throughputs.__getitem__)
-    sentences = []
-    for count in sorted({fewest, best, most}):
-        sentences.append(_describe_count(rows, count))
+    sentences = [_describe_count(rows, count) for count in sorted({fewest, best, most})]
     if best == fewest:
         sentences.append("So more micro-batches gain nothing here.")
         return "\n".join(sentences)
@@ -139,12 +138,7 @@ def _describe_count(rows: Sequence[Row], count: int) -> str:
 
 
 LECTURE = Lecture(
-    machine=(
-        "hardware=sim_ethernet",
-        "hardware.num_workers=4",
-        "hardware.network.bandwidth_bytes_per_s=1.25e10",
-        "hardware.network.latency_s=1e-6",
-    ),
+    machine=("hardware=sim_ethernet", "hardware.num_workers=4", *_FAST_NETWORK),
     sweep=(
         "algorithm=pipeline",
         "algorithm/pipeline_schedule=gpipe",

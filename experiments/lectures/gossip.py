@@ -30,13 +30,8 @@ def _list_latencies(rows: Sequence[Row]) -> list[float]:
     return sorted({row[LATENCY] for row in rows if row.get(LATENCY) is not None})
 
 
-def _measure_steps_s(rows: Sequence[Row]) -> dict[str, float]:
-    """Return the seconds of a step by algorithm."""
-    return _average_steps_s(rows, "algorithm")
-
-
-def _average_steps_s(rows: Sequence[Row], setting: str) -> dict[Any, float]:
-    """Return the mean seconds of a step by the values of a setting."""
+def _measure_steps_s(rows: Sequence[Row], setting: str = "algorithm") -> dict[Any, float]:
+    """Return the mean seconds of a step by algorithm, or by the values of another setting."""
     timed = [{**row, "step_s": 1 / row[UPDATES]} for row in rows if row.get(UPDATES)]
     return by(timed, setting, "step_s")
 
@@ -53,7 +48,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     shares = []
     for algorithm, colour in zip(_measure_steps_s(rows), cycle(COLOURS)):
         runs = where(rows, "algorithm", algorithm)
-        steps_s = dict(sorted(_average_steps_s(runs, LATENCY).items()))
+        steps_s = dict(sorted(_measure_steps_s(runs, LATENCY).items()))
         heights_ms = [1e3 * step_s for step_s in steps_s.values()]
         steps.append(Line(list(steps_s), heights_ms, algorithm, colour, marks="filled"))
         fracs = dict(sorted(by(runs, LATENCY, "perf/comm_frac").items()))

@@ -37,12 +37,8 @@ WORD_VECTORS = (
     "problem.synthetic_words=5000",
     "budget.epochs=2",
 )
-REGRESSION = (
-    "problem=logistic_regression",
-    "problem.synthetic_nonzeros_per_sample=20",
-    "target.loss=0.3",
-    "budget.epochs=4",
-)
+_REGRESSION_DATA = ("problem=logistic_regression", "problem.synthetic_nonzeros_per_sample=20")
+REGRESSION = (*_REGRESSION_DATA, "target.loss=0.3", "budget.epochs=4")
 SHARED_MODEL = ("algorithm=hogwild", "algorithm.locking=none,global_spin")
 HOGWILD = "Hogwild"
 MINIBATCH = "minibatch SGD"
@@ -79,7 +75,7 @@ def measure_scaling(rows: Sequence[Row]) -> dict[str, Scaling]:
     runs_of: dict[str, list[Row]] = {method: [] for method in list_methods(rows)}
     for row in sorted(rows, key=lambda row: row[WORKERS]):
         runs_of[name_method(row)].append(row)
-    baseline_runs = next(iter(runs_of.values()))
+    baseline_runs = runs_of[list_methods(rows)[0]]
     fewest = baseline_runs[0][WORKERS]
     baseline_s = by(baseline_runs, WORKERS, "target/time_s").get(fewest)
     if not baseline_s:
@@ -114,17 +110,17 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     limits = _find_limits(data_sets, ideal)
     speedup_axis = Axis(f"speedup in {name_clock(rows)} time", log=True, limits=limits, suffix="x")
     efficiency_axis = Axis("statistical efficiency", limits=(0, None), suffix="x")
-    upper = []  # the upper row of panels
-    lower = []
+    speedup_panels = []
+    efficiency_panels = []
     for data, scalings in data_sets.items():
         speedups = []
         efficiencies = []
         for method, scaling in scalings.items():
             speedups.append(_make_line(scaling.speedup, method, *styles[method]))
             efficiencies.append(_make_line(scaling.efficiency, method, *styles[method]))
-        upper.append(lines([*speedups, ideal], x, speedup_axis, f"Speedup on {data}"))
-        lower.append(lines(efficiencies, x, efficiency_axis, f"Statistical efficiency on {data}"))
-    return join_in_two_columns(*upper, *lower)
+        speedup_panels.append(lines([*speedups, ideal], x, speedup_axis, f"Speedup on {data}"))
+        efficiency_panels.append(lines(efficiencies, x, efficiency_axis, f"Statistical efficiency on {data}"))
+    return join_in_two_columns(*speedup_panels, *efficiency_panels)
 
 
 def _find_limits(data_sets: dict[str, dict[str, Scaling]], ideal: Line) -> tuple[float, float]:
@@ -179,7 +175,7 @@ def _judge_hogwild(runs: Sequence[Row], speedup: float) -> str:
     for key, name, style in (("eval/accuracy", "accuracy", ".0%"), ("eval/loss", "loss", ".3g")):
         start = _average(runs, f"start/{key}")
         end = _average(runs, key)
-        if start is not None and end is not None:
+        if start is not None and end is not None:  # report the loss only if there is no accuracy
             return f"{words} Its test {name} goes from {start:{style}} to {end:{style}}."
     return words
 
@@ -192,7 +188,8 @@ def _average(runs: Sequence[Row], key: str) -> float | None:
 def list_real_workers() -> list[int]:
     """Return the powers of two up to this machine's physical cores. Only such numbers divide the global batches."""
     num_cores = min(read_topology().num_places("spread"), cpu_quota() or math.inf)
-    return [2**power for power in range(int(max(num_cores, 1)).bit_length())]
+    max_power = int(math.log2(max(num_cores, 1)))
+    return [2**power for power in range(max_power + 1)]
 
 
 def list_minibatch_settings(global_batch: int, learning_rate: float) -> tuple[str, ...]:
@@ -207,7 +204,8 @@ LECTURE = Lecture(
         "seed=0,1,2",  # a run takes less than a second, so one timing is not enough
     ),
     sweep=("budget.until_target=true", "budget.observations=4"),
-    parts={  # Hogwild's parts come first, since a setting that only Hogwild has ends the lecture at the next part.
+    # If the user types a setting that only Hogwild has, the lecture stops at minibatch SGD. So Hogwild runs first.
+    parts={
         "word2vec/hogwild": (*WORD_VECTORS, *SHARED_MODEL, f"{RATE}=0.1"),
         "logistic_regression/hogwild": (*REGRESSION, *SHARED_MODEL, f"{RATE}=2"),
         "word2vec/minibatch": (*WORD_VECTORS, *list_minibatch_settings(8192, learning_rate=512)),

@@ -56,11 +56,7 @@ def lesson(rows: Sequence[Row]) -> str:
 
 
 LECTURE = Lecture(
-    machine=(
-        "hardware=sim_ethernet",
-        "hardware/compute=fixed",
-        "hardware.num_workers=8",
-    ),
+    machine=("hardware=sim_ethernet", "hardware/compute=fixed", "hardware.num_workers=8"),
     sweep=(
         f"{STRAGGLERS}={{}},{{3: 5.0}}",  # two values: no straggler, and worker 3 five times as slow
         "algorithm=parameter_server",

@@ -1,9 +1,9 @@
 """python -m experiments.local_period: shows how many local steps pay, by bandwidth.
 
-Workers are in lockstep, without jitter, and values do not depend on the network: as in `gossip_crossover`, whole runs
-measure the steps to the target, and short ones the seconds of a step and of an average. Each period uses
-its best learning rate. Whole runs are evaluated after every average and nowhere else, since the mean of the workers'
-models in the middle of a period is a model that no worker has.
+Workers are in lockstep, without jitter, so the network changes the time of a step but not what is learned. Therefore
+whole runs measure the steps to the target, and short ones, on each network, the mean seconds of a step. Each period
+uses its best learning rate. Whole runs are evaluated only right after the workers have averaged their models, since
+the mean of the models in the middle of a period is a model that no worker has.
 """
 
 import math
@@ -21,13 +21,8 @@ from harness.compare.plots.style import BLUE, GREEN, ORANGE, RED, Axis, bits_per
 PERIODS = (1, 2, 4, 8, 16, 32, 64, 128)
 STEPS = (0.2, 0.4, 0.8)  # learning rates tried; the best of a period counts
 BANDWIDTHS = (1.25e9, 1.25e8, 1.25e7, 1.25e6)  # bytes/s of a port
-COMMON = (
-    "algorithm=local_sgd",
-    "algorithm.batch_size=8",
-    "hardware.num_workers=8",
-    "hardware.network.latency_s=1e-6",
-)
-# A short run has 128 steps, which are whole periods. A step takes 64 of the 1,438 training samples.
+COMMON = ("algorithm=local_sgd", "algorithm.batch_size=8", "hardware.num_workers=8", "hardware.network.latency_s=1e-6")
+# A short run has 128 steps, which every period divides. A step takes 64 of the 1,438 training samples.
 SHORT = (f"budget.epochs={128 * 64 / 1438}", "budget.observations=1")
 WHOLE = ("target.resolution=null",)  # a whole run has no extra evaluations to locate the target
 SKEWED = "dirichlet"  # the workers' data differ, so their models drift apart
@@ -63,16 +58,18 @@ def by_step(rows: Sequence[Row], period: int) -> dict[float, float]:
 
 def choose_runs(rows: Sequence[Row], period: int, data: str = SKEWED) -> list[Row]:
     """Return the rows of the learning rate that reaches the target in the fewest averages, with the key `averages`."""
-    key = "stat/steps_to_target"  # this is interpolated between two averages, of which the later one counts
-    runs = where(rows, data=data, period=period)
-    counted = [row | {"averages": math.ceil(row[key] / period)} if key in row else row for row in runs]
-    return choose_best(counted, "learning_rate", "averages")
+    runs = []
+    for row in where(rows, data=data, period=period):
+        if "stat/steps_to_target" in row:  # it is interpolated between two averages, so round up to the later one
+            row = row | {"averages": math.ceil(row["stat/steps_to_target"] / period)}
+        runs.append(row)
+    return choose_best(runs, "learning_rate", "averages")
 
 
 def time_s(rows: Sequence[Row], bandwidth: float, period: int) -> float:
-    """Return the seconds until the end of the first average after the crossing, as the mean over seeds."""
-    (timed,) = where(rows, bandwidth_bytes_per_s=bandwidth, period=period)
-    step_s = timed["perf/time_per_epoch_s"] * timed["progress/epoch"] / timed["progress/update"]
+    """Return the seconds until the end of the first average that meets the target, as the mean over seeds."""
+    (short_run,) = where(rows, bandwidth_bytes_per_s=bandwidth, period=period)
+    step_s = short_run["perf/time_per_epoch_s"] * short_run["progress/epoch"] / short_run["progress/update"]
     return mean(choose_runs(rows, period), "averages") * period * step_s
 
 

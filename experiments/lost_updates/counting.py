@@ -69,7 +69,8 @@ def count(setup: Setup) -> dict[str, object]:
         UserError: if counters would not be exact for this setup.
     """
     additions = int(expected(setup).sum())  # this also refuses a setup that cannot be counted
-    counting = replace(setup.algorithm, learning_rate=1.0, schedule=CONSTANT)  # type: ignore[call-arg]  # checked above
+    # The kernel adds the learning rate, so make it 1. `expected` has checked that the algorithm has these fields.
+    counting = replace(setup.algorithm, learning_rate=1.0, schedule=CONSTANT)  # type: ignore[call-arg]
     setup = replace(setup, algorithm=counting, problem=Counting.of(setup.problem))
     execution = setup.hardware.execute(make_program(setup), lambda samples: None)
     if execution.failure is not None:
@@ -91,7 +92,8 @@ def expected(setup: Setup) -> torch.Tensor:
     if not isinstance(algorithm, SharedModelAlgorithm) or kernel is None or algorithm.batch_size > 1:
         raise UserError("counting needs workers that run a native kernel on a shared model, such as algorithm=hogwild")
     rule = "must be hogwild to count: others run kernels of their own"
-    require(algorithm.takes == "rows", "algorithm", rule, setup.choices["algorithm"])
+    uses_problems_kernel = algorithm.takes == "rows"  # only that kernel is replaced by the one that counts
+    require(uses_problems_kernel, "algorithm", rule, setup.choices["algorithm"])
     require(algorithm.layout == "as_given", "algorithm.layout", "must be as_given to count", algorithm.layout)
     order = setup.data.order
     require(order != "permuted", "data.order", "must be index or storage to count", order)
@@ -101,8 +103,9 @@ def expected(setup: Setup) -> torch.Tensor:
     require(not averages, "algorithm.merge", rule, "average")
     require(epochs == int(epochs), "budget.epochs", "must be whole to count", epochs)
     require(setup.choices["data"] == "partitioned", "data", "must be partitioned to count", setup.choices["data"])
+    # Each epoch now visits every row once, and adds 1 to each coordinate that `kernel.indices` lists for the row.
     visits = int(epochs) * torch.bincount(kernel.indices, minlength=kernel.num_coordinates)
     dtype = setup.problem.dtype
     rule = f"must be smaller, or problem.dtype=float64: {dtype} counts to {EXACT[dtype]}"
     require(int(visits.max()) <= EXACT[dtype], "budget.epochs", rule, epochs)
-    return visits.repeat_interleave(kernel.block)
+    return visits.repeat_interleave(kernel.block)  # a coordinate consists of `block` parameters

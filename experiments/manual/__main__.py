@@ -44,7 +44,7 @@ BESIDE_SPEEDUP = {  # by the name of a picture with two panels: the figure that 
     "both_clocks": "statistical_efficiency_over_workers",
     "scaling": "throughput_over_workers",
 }
-FIRST_PICTURE = "docs/pictures/both_clocks.svg"  # The README shows it far above its sweep.
+FIRST_PICTURE = "docs/pictures/both_clocks.svg"  # at the top of the README, and not below the example that draws it
 PICTURES = (*BESIDE_SPEEDUP, *HEADINGS)  # the manual's other pictures come from experiments, or are drawings
 
 
@@ -63,14 +63,15 @@ def output_of(example: Example, folder: Path) -> str:
             raise UserError(f"this example failed: {done.stderr}")
     for line in re.findall(r"^ *(?:disturbed|warning)\b.*", done.stdout + done.stderr, re.M):  # pass its warnings on
         print(line)
-    return done.stderr + done.stdout if arguments[0] == "launch" else done.stdout  # in a launch, stdout is the script's
+    is_launch = arguments[0] == "launch"  # a launch prints its summary to stderr, since stdout belongs to the script
+    return done.stderr + done.stdout if is_launch else done.stdout
 
 
 def figure_of(report: Path, heading: str) -> go.Figure:
     """Return the first figure of a report whose heading begins with these words, with the heading as its title."""
     html = report.read_text(encoding="utf-8")
     (packed,) = re.findall(r'<script id="figures" type="text/plain">(.*?)</script>', html)
-    figures = json.loads(gzip.decompress(base64.b64decode(packed)))
+    figures = json.loads(gzip.decompress(base64.b64decode(packed)))  # item N is drawn into the element "figureN"
     title, number = re.findall(rf'<h3>({heading}[^<]*)</h3><div id="figure(\d+)"', html)[0]
     return go.Figure(figures[int(number)]).update_layout(titled(title))
 
@@ -112,7 +113,7 @@ def refresh(page: Path, kinds: list[str]) -> None:
             if example.is_lecture:
                 copy_lecture_picture(folder, [page.parent / name for name in example.pictures])
             pictures = [page.parent / name for name in example.pictures if Path(name).stem in PICTURES]
-            if page.name == "README.md" and "sim_here" in example.commands:
+            if page.name == "README.md" and "sim_here" in example.commands:  # the sweep on both clocks
                 pictures.append(ROOT / FIRST_PICTURE)
             for picture in pictures:
                 report = max(folder.rglob("report.html"), key=lambda path: path.stat().st_mtime)  # the newest
@@ -120,15 +121,16 @@ def refresh(page: Path, kinds: list[str]) -> None:
 
 
 def main(kinds: list[str]) -> int:
-    """Run the command, and return its exit status. `kinds` are its words: kinds of examples, and names of pages."""
-    if not kinds or {"-h", "--help"} & set(kinds):
+    """Run the command, and return its exit status."""
+    words = kinds  # the command line names both kinds of examples and pages
+    if not words or {"-h", "--help"} & set(words):
         print(__doc__)
         return 0
     choices = [*KINDS, *(page.name for page in PAGES)]
-    for word in kinds:
+    for word in words:
         require(word in choices, "a kind of examples or a page", f"must be one of {', '.join(choices)}", word)
-    chosen_kinds = [kind for kind in KINDS if kind in kinds] or list(KINDS)
-    named_pages = [page for page in PAGES if page.name in kinds]
+    chosen_kinds = [kind for kind in KINDS if kind in words] or list(KINDS)
+    named_pages = [page for page in PAGES if page.name in words]
     for page in named_pages or PAGES:
         refresh(page, chosen_kinds)
     return 0

@@ -13,7 +13,8 @@ from harness.compare.plots.style import BLUE, GREEN, GREY, RED, SKY, Axis
 
 WORKERS, STEPS, BATCH = 4, 4, 4
 SHAPE = {"layers": 6, "width": 128, "hidden": 384, "heads": 4, "key_value_heads": 4, "context": 64, "vocabulary": 256}
-PARAMETERS = 2 * 256 * 128 + 6 * (4 * 128 * 128 + 3 * 128 * 384 + 2 * 128) + 128  # of the model with this shape
+_LAYER_PARAMETERS = 4 * 128 * 128 + 3 * 128 * 384 + 2 * 128  # attention, the gated MLP and two norms
+PARAMETERS = 2 * 256 * 128 + 6 * _LAYER_PARAMETERS + 128  # the embedding and the output matrix, layers, the last norm
 BANDWIDTHS = (4e9, 2e9, 1e9, 5e8, 2.5e8, 1.25e8)  # bytes/s
 METHODS = {
     "FSDP": ("algorithm=fsdp",),
@@ -21,12 +22,12 @@ METHODS = {
     "DDP": ("algorithm=ddp", "algorithm.bucket_bytes=700000"),  # as large as a block of the model
     "FSDP without overlap": ("algorithm=fsdp_plain",),
 }
-SLOW = (  # a device on which only flops take time, and messages are long
+SLOW = (  # a slow device without overheads: only flops take time, and collectives go around rings at the links' rate
     *("hardware.compute.flops_per_s={float32: 1e11}", "hardware.compute.memory_bytes_per_s=1e30"),
     *("hardware.compute.attention_efficiency=0.5", "hardware.compute.kernels=null"),
     *("hardware.protocol.link_efficiency=1", "hardware.protocol.ramp_s=0"),
     *(f"hardware.compute.{name}_s=0" for name in ("operator_overhead", "backward_overhead", "kernel_latency")),
-    *(f"hardware.protocol.{name}_below_bytes=0" for name in ("tree", "ll", "ll128")),
+    *(f"hardware.protocol.{name}_below_bytes=0" for name in ("tree", "ll", "ll128")),  # NCCL's ways for small payloads
     "hardware.protocol.switch_efficiency=0",  # all-reduces go around rings, too
     "hardware.protocol.device_share=0",  # computing takes the same time whatever is sent beside it
 )
@@ -56,9 +57,10 @@ def computing_s(rows: Sequence[Row]) -> float:
 def ratio(rows: Sequence[Row], bandwidth: float) -> float:
     """Return the time of FSDP's communication over that of computing.
 
-    With P workers, FSDP sends 3 (P - 1) / P of the model's bytes in a step, one collective after the other.
+    With P workers, FSDP runs three collectives in a step, one after the other. Each sends (P - 1) / P of the model.
     """
-    return 3 * (WORKERS - 1) / WORKERS * 4 * PARAMETERS / bandwidth / computing_s(rows)
+    sent_bytes = 3 * (WORKERS - 1) / WORKERS * 4 * PARAMETERS  # a float32 has 4 bytes
+    return sent_bytes / bandwidth / computing_s(rows)
 
 
 def stretch(rows: Sequence[Row], method: str, bandwidth: float) -> float:

@@ -39,17 +39,11 @@ ORDERS = {  # the schedules that are compared, with their settings
     "ZB-V": ("algorithm/pipeline_schedule=zero_bubble_v", FEW),
     "PipeDream": ("algorithm=pipedream", MANY),
 }
+_GPIPE = ("algorithm=pipeline", "algorithm/pipeline_schedule=gpipe")
 CASES = [
     Case(
         {"workers": workers, "micro_batches": micro_batches},
-        (
-            "algorithm=pipeline",
-            "algorithm/pipeline_schedule=gpipe",
-            f"algorithm.micro_batches={micro_batches}",
-            f"hardware.num_workers={workers}",
-            FEW,
-            *COMMON,
-        ),
+        (*_GPIPE, f"algorithm.micro_batches={micro_batches}", f"hardware.num_workers={workers}", FEW, *COMMON),
     )
     for workers, micro_batches in product(WORKERS, MICRO_BATCHES)
 ]
@@ -75,12 +69,13 @@ def speedup(rows: Sequence[Row], workers: int, micro_batches: int) -> float:
 def predicted(rows: Sequence[Row], workers: int, micro_batches: int) -> float:
     """Return the speedup in closed form. With m micro-batches and p workers, a batch takes m + p - 1 turns.
 
-    A turn is a p-th of a micro-batch's passes on one worker, and two messages. A message takes two latencies, since its
-    sender waits for the receiver's notice.
+    In a turn, a worker does 1/p of a micro-batch's forward and backward pass, and sends its activations and their
+    gradient. A message takes two latencies, since its sender waits for a notice that the receiver is ready.
     """
     alone_s = BATCH / mean(rows, "perf/samples_per_s", workers=1, micro_batches=1)  # one worker's batch, in one piece
     pieces_s = BATCH / mean(rows, "perf/samples_per_s", workers=1, micro_batches=micro_batches)  # and in micro-batches
-    message_s = (2 * LATENCY_S + BATCH / micro_batches * 4 * WIDTH / BYTES_PER_S) if workers > 1 else 0
+    message_bytes = BATCH / micro_batches * 4 * WIDTH  # a micro-batch's activations in float32
+    message_s = (2 * LATENCY_S + message_bytes / BYTES_PER_S) if workers > 1 else 0
     turn_s = pieces_s / micro_batches / workers + 2 * message_s
     return alone_s / ((micro_batches + workers - 1) * turn_s)
 

@@ -16,26 +16,14 @@ METHODS: dict[str, tuple[str, ...]] = {
     "ring": ("algorithm=all_reduce",),
     "halving-doubling": ("algorithm=all_reduce", "hardware.protocol.algorithms={all_reduce: halving_doubling}"),
 }
+_SYNCHRONOUS = ("algorithm=parameter_server", "algorithm.consistency=synchronous")
 METHODS |= {
-    f"{count} server{'s' if count > 1 else ''}": (
-        "algorithm=parameter_server",
-        "algorithm.consistency=synchronous",
-        f"algorithm.num_servers={count}",
-    )
-    for count in SERVERS
+    f"{count} server{'s' if count > 1 else ''}": (*_SYNCHRONOUS, f"algorithm.num_servers={count}") for count in SERVERS
 }
-COMMON = (
-    "algorithm.batch_size=16",
-    "hardware.num_workers=8",
-    "hardware.network.bandwidth_bytes_per_s=1.25e8",
-    "budget.epochs=1",
-    "budget.observations=1",
-)
+_SHORT = ("budget.epochs=1", "budget.observations=1")
+COMMON = ("algorithm.batch_size=16", "hardware.num_workers=8", "hardware.network.bandwidth_bytes_per_s=1.25e8", *_SHORT)
 CASES = [
-    Case(
-        {"latency_s": latency_s, "method": method},
-        (*settings, *COMMON, f"hardware.network.latency_s={latency_s}"),
-    )
+    Case({"latency_s": latency_s, "method": method}, (*settings, *COMMON, f"hardware.network.latency_s={latency_s}"))
     for latency_s in LATENCIES_S
     for method, settings in METHODS.items()
 ]

@@ -21,14 +21,8 @@ MACHINE = (
     f"hardware.memory.remote_bytes_per_s={34.3e9 / 16}",
     "data=sharded_per_node",
 )
-RUN = (
-    "problem=logistic_regression",
-    "problem.synthetic_samples=20000",
-    "algorithm=hogwild",
-    "algorithm.merge_every=1024",
-    "budget.epochs=15",
-    *FEW_ROWS,
-)
+_PROBLEM = ("problem=logistic_regression", "problem.synthetic_samples=20000")
+RUN = (*_PROBLEM, "algorithm=hogwild", "algorithm.merge_every=1024", "budget.epochs=15", *FEW_ROWS)
 CASES = [
     Case(
         {"sharing": sharing, "workers": workers},

@@ -49,11 +49,10 @@ def build_setups(hardware: str, num_workers: int) -> dict[str, Setup]:
     hogwild_workers = f"hardware.num_workers={num_workers}"
     for sharing in SHARINGS:
         overrides[sharing] = ["algorithm=hogwild", f"algorithm.sharing={sharing}", hogwild_workers]
-    # Hogwild is built first, since it may complete the calibration, which all simulated setups must share.
-    built = {
-        name: build_setup(composed([*RUN, f"hardware={hardware}", *overrides[name]], as_hydra=True))
-        for name in reversed(overrides)
-    }
+    # Building Hogwild may add to the stored calibration. So SGD is built last, and all setups get the same calibration.
+    built = {}
+    for name in reversed(overrides):
+        built[name] = build_setup(composed([*RUN, f"hardware={hardware}", *overrides[name]], as_hydra=True))
     return {name: built[name] for name in overrides}
 
 
@@ -70,21 +69,22 @@ def time_epoch_s(setup: Setup, problem: Problem, epochs: int) -> float:
 def measure_speedups(real: dict[str, Setup], twins: dict[str, Setup], repeats: int) -> list[Row]:
     """Return a row for each popularity, sparsity and sharing, with the speedups of `real` and its simulated `twins`."""
     base_problem: Any = real["sgd"].problem
-    problems = {}
+    problems = {}  # by point, which is (popularity, sparsity)
     for popularity in POPULARITIES:
         for sparsity in SPARSITIES:
             changes = {"synthetic_popularity": popularity, "synthetic_features": NONZEROS * sparsity}
             problems[popularity, sparsity] = replace(base_problem, **changes)
-    rows: dict[tuple, Row] = {}
-    epochs = {}  # by point and setup, the epochs that take about `TIMED_S`
-    for point, problem in problems.items():  # a point is (popularity, sparsity)
+    rows: dict[tuple, Row] = {}  # by point and sharing
+    epochs = {}  # by point and name of a real setup, the epochs that take about `TIMED_S`
+    for point, problem in problems.items():  # the first pass warms up the real setups, and simulates the twins
+        popularity, sparsity = point
         for name, setup in real.items():
             epochs[point, name] = math.ceil(TIMED_S / time_epoch_s(setup, problem, SHORT_EPOCHS))
         epoch_s = {name: time_epoch_s(setup, problem, SHORT_EPOCHS) for name, setup in twins.items()}
         for sharing in SHARINGS:
-            labels = {"popularity": point[0], "sparsity": point[1], "sharing": sharing}
+            labels = {"popularity": popularity, "sparsity": sparsity, "sharing": sharing}
             rows[point, sharing] = labels | {"simulated": round(epoch_s["sgd"] / epoch_s[sharing], 3), "real": []}
-    for point, problem in list(problems.items()) * repeats:  # this spreads a point's repeats over the experiment
+    for point, problem in list(problems.items()) * repeats:  # each further pass times every point once for real
         epoch_s = {name: time_epoch_s(setup, problem, epochs[point, name]) for name, setup in real.items()}
         for sharing in SHARINGS:
             rows[point, sharing]["real"].append(round(epoch_s["sgd"] / epoch_s[sharing], 3))

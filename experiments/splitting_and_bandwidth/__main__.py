@@ -10,7 +10,8 @@ from experiments.sweeping import Case, Experiment, Figures, Row, mean, short
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.style import BLUE, GREEN, ORANGE, RED, Axis, bits_per_s
 
-WORKERS, GLOBAL_BATCH, LAYERS, WIDTH, HIDDEN, CONTEXT, VOCABULARY = 8, 16, 2, 256, 704, 128, 512
+WORKERS, GLOBAL_BATCH = 8, 16
+LAYERS, WIDTH, HIDDEN, CONTEXT, VOCABULARY = 2, 256, 704, 128, 512  # the sizes of the transformer
 BANDWIDTHS = (1.25e10, 3.75e9, 1.25e9, 3.75e8, 1.25e8, 3.75e7, 1.25e7)  # bytes/s of a port
 PAYLOAD_SHARE = 0.941  # the fraction of the bandwidth that carries payload, and not headers of packets
 METHODS: dict[str, tuple[str, ...]] = {
@@ -53,15 +54,15 @@ def step_s(rows: Sequence[Row], bandwidth: float, method: str) -> float:
 
 def weight_bytes() -> int:
     """Return the bytes of the model's float32 parameters: its layers, embedding, output matrix and last norm."""
-    return 4 * (LAYERS * (4 * WIDTH**2 + 3 * WIDTH * HIDDEN + 2 * WIDTH) + 2 * VOCABULARY * WIDTH + WIDTH)
+    layer_parameters = 4 * WIDTH**2 + 3 * WIDTH * HIDDEN + 2 * WIDTH  # attention, the gated MLP and two norms
+    return 4 * (LAYERS * layer_parameters + 2 * VOCABULARY * WIDTH + WIDTH)
 
 
 def token_bytes() -> int:
-    """Return the bytes that tensor parallelism sends around the ring for the activations of one token.
-
-    Activations are all-reduced 4 times in each layer, once before and once after the layers, and in the loss.
-    """
-    return 2 * 4 * ((4 * LAYERS + 2) * WIDTH + 3)  # an all-reduce takes 2 passes, and a value has 4 bytes
+    """Return the bytes that tensor parallelism sends around the ring for the activations of one token."""
+    all_reduces = 4 * LAYERS + 2  # of WIDTH values each: 4 in each layer, one before the layers and one after them
+    num_values = all_reduces * WIDTH + 3  # the loss all-reduces 3 more values
+    return 2 * 4 * num_values  # an all-reduce takes 2 passes around the ring, and a value has 4 bytes
 
 
 def sent_bytes(method: str) -> float:
