@@ -40,16 +40,18 @@ def measure_real(folder: Path, repeats: int) -> dict[str, float]:
     cases = ",".join(f"c{number}" for number in range(len(REAL)))
     sweep = [f"seed={seeds}", f"+case={cases}", *RUN, "hardware=cpu", "algorithm.learning_rate=0.15"]
     run_command(["-m", "--config-dir", str(folder), *sweep], folder)
-    epochs_s: dict[tuple, dict[int, float]] = defaultdict(dict)  # by case and seed
+    epochs_s: dict[tuple, dict[int, float]] = defaultdict(dict)  # the seconds of an epoch, by value of `REAL` and seed
     for file in folder.glob("runs/**/summary.json"):
         manifest = json.loads(file.with_name("manifest.json").read_text())
-        case = manifest["tags"][0], manifest["num_workers"], manifest["config"]["hardware"]["transport"]
+        algorithm = manifest["tags"][0]  # a run's first tag is the name of its algorithm
+        case = algorithm, manifest["num_workers"], manifest["config"]["hardware"]["transport"]
         epochs_s[case][manifest["seed"]] = json.loads(file.read_text())["perf/time_per_epoch_s"]
     sequential_s = epochs_s[REAL["sgd"]]
-    ratios = {}
+    medians = {}
     for name, case in REAL.items():
-        ratios[name] = [sequential_s[seed] / epoch_s for seed, epoch_s in epochs_s[case].items()]
-    return {name: round(statistics.median(speedups), 2) for name, speedups in ratios.items() if name != "sgd"}
+        speedups = [sequential_s[seed] / epoch_s for seed, epoch_s in epochs_s[case].items()]
+        medians[name] = round(statistics.median(speedups), 2)
+    return {name: speedup for name, speedup in medians.items() if name != "sgd"}
 
 
 def main() -> None:

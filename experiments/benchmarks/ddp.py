@@ -53,10 +53,10 @@ def simulated_s(compute: Compute) -> float:
     def body(place: SimulatedPlace) -> None:
         train(place.rank, parallel=True)
 
-    hardware = Simulated(RANKS, compute, NETWORK, PROTOCOL, None, stragglers={}, slowdowns={}, deaths={})
+    hardware = Simulated(RANKS, compute, NETWORK, PROTOCOL, memory=None, stragglers={}, slowdowns={}, deaths={})
     simulation = hardware.simulation(seed=0)
     begin_s = time.perf_counter()
-    simulation.run(body, lambda: None)
+    simulation.run(body, look=lambda: None)
     if simulation.failure is not None:
         raise simulation.failure
     return time.perf_counter() - begin_s

@@ -57,15 +57,15 @@ def measure_budget_used(algorithm: str, num_workers: int, seeds: list[str]) -> f
     command = [f"algorithm={algorithm}", "problem=mnist1d", f"hardware.num_workers={num_workers}"]
     # With a fixed time per sample, Hogwild's gradients would not be stale.
     command += ["hardware=sim_epyc"] if algorithm == "hogwild" else ["hardware=sim_ethernet", "hardware/compute=fixed"]
-    epochs = set_up_run(*command).epochs
+    default_epochs = set_up_run(*command).epochs
     fractions = []
     for seed in seeds:
-        # The learning rate is constant, so an early end changes no step.
-        setup = set_up_run(*command, f"seed={seed}", f"budget.epochs={epochs}", "budget.until_target=true")
+        # To save time, the run stops at the target. The learning rate is constant, so this changes no earlier step.
+        setup = set_up_run(*command, f"seed={seed}", f"budget.epochs={default_epochs}", "budget.until_target=true")
         summary = train_setup(setup)
         if not summary["target/reached"]:
             return None
-        fractions.append(summary["stat/epochs_to_target"] / epochs)
+        fractions.append(summary["stat/epochs_to_target"] / default_epochs)
     return round(max(fractions), 2)
 
 
@@ -93,11 +93,10 @@ def measure_scaling() -> dict[str, object]:
 def measure_speedup(overrides: list[str], baseline_times_s: dict[str, float]) -> float:
     """Return the speedup to the target within the default budget; 0 for a run that misses it.
 
-    Args:
-        baseline_times_s: the times of the baselines that have been trained, by key. A new one is added.
+    `baseline_times_s` caches the baselines' times by `run_key`, so that runs with the same baseline train it once.
     """
-    epochs = set_up_run(*overrides).epochs
-    setup = set_up_run(*overrides, f"budget.epochs={epochs}", "budget.until_target=true")
+    default_epochs = set_up_run(*overrides).epochs
+    setup = set_up_run(*overrides, f"budget.epochs={default_epochs}", "budget.until_target=true")
     baseline = make_baseline(setup)
     key = run_key(baseline)
     if key not in baseline_times_s:
@@ -106,24 +105,25 @@ def measure_speedup(overrides: list[str], baseline_times_s: dict[str, float]) ->
 
 
 def measure_first_runs(algorithms: list[str], machines: list[str]) -> dict[str, dict[str, float]]:
-    """Return the speedups on the default problem and on the better one, by the settings that a user types first."""
+    """Return each algorithm's speedup on each machine: on its default problem, and on the one advised instead."""
     table = {}
     baseline_times_s: dict[str, float] = {}
     for algorithm, hardware in itertools.product(algorithms, machines):
-        typed = [f"algorithm={algorithm}", f"hardware={hardware}"]
-        better = choose_better_problem(set_up_run(*typed))  # its settings and the reason, or None
-        row = {"default": measure_speedup(typed, baseline_times_s)}
-        if better:
-            row[better[0]] = measure_speedup([*typed, better[0]], baseline_times_s)
-        table[" ".join(typed)] = row
-        print(*typed, row, file=sys.stderr)
+        settings = [f"algorithm={algorithm}", f"hardware={hardware}"]
+        advice = choose_better_problem(set_up_run(*settings))
+        row = {"default": measure_speedup(settings, baseline_times_s)}
+        if advice:
+            better_problem, _reason = advice
+            row[better_problem] = measure_speedup([*settings, better_problem], baseline_times_s)
+        table[" ".join(settings)] = row
+        print(*settings, row, file=sys.stderr)
     return table
 
 
 def main() -> None:
     """Print one JSON line."""
     options = dict(argument.split("=") for argument in sys.argv[1:] if "=" in argument)
-    lists = {name: values.split(",") for name, values in (USUAL | options).items()}
+    lists = {name: values.split(",") for name, values in (USUAL | options).items()}  # `USUAL` has the defaults
     parts = [argument for argument in sys.argv[1:] if "=" not in argument] or ["table", "scaling"]
     result: dict[str, object] = {"benchmark": "defaults"}
     if "table" in parts:

@@ -65,36 +65,42 @@ def host_s(num_ranks: int, num_calls: int) -> float:
         for _ in range(num_calls):
             dist.all_reduce(x, dist.ReduceOp.MAX)
 
-    hardware = Simulated(num_ranks, COMPUTE, NETWORK, PROTOCOL, None, stragglers={}, slowdowns={}, deaths={})
+    hardware = Simulated(num_ranks, COMPUTE, NETWORK, PROTOCOL, memory=None, stragglers={}, slowdowns={}, deaths={})
     simulation = hardware.simulation(seed=0)
     begin_s = time.perf_counter()
-    simulation.run(body, lambda: None)
+    simulation.run(body, look=lambda: None)
     elapsed_s = time.perf_counter() - begin_s
     assert simulation.failure is None
     return elapsed_s
 
 
+def _measure_start_ms(few_ranks: int, many_ranks: int) -> float:
+    """Return the host milliseconds that each further rank adds to a launch, between these two numbers of ranks."""
+    many_s, _ = launched_s(many_ranks, num_calls=1)
+    few_s, _ = launched_s(few_ranks, num_calls=1)
+    return (many_s - few_s) / (many_ranks - few_ranks) * 1e3
+
+
 def main() -> None:
     """Print one JSON line."""
-    host_s(8, 8)  # warm-up
+    host_s(num_ranks=8, num_calls=8)  # warm-up
     before_kib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     rows: dict[str, list[float]] = {"ranks_1024_calls_50_s": [], "call_256_us": [], "call_1024_us": []}
     for repeat in range(REPEATS):
-        few_s = {ranks: host_s(ranks, 2) for ranks in (256, 1024)}
-        if repeat == 0:
-            grown_kib = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before_kib) / 1024  # for each rank
-        many_s = {ranks: host_s(ranks, 50) for ranks in (256, 1024)}
-        rows["ranks_1024_calls_50_s"].append(many_s[1024])
-        for ranks in (256, 1024):  # the two runs differ by 48 calls of each rank
-            rows[f"call_{ranks}_us"].append((many_s[ranks] - few_s[ranks]) / (48 * ranks) * 1e6)
-        for name, few, many in (("launched_start_few_ms", 4, 60), ("launched_start_ms", 64, 128)):  # numbers of ranks
-            many_ranks_s, _ = launched_s(many, 1)
-            few_ranks_s, _ = launched_s(few, 1)
-            rows.setdefault(name, []).append((many_ranks_s - few_ranks_s) / (many - few) * 1e3)
-        rows.setdefault("launched_call_us", []).append(launched_s(16, 300)[1] * 1e6)
+        short_s = {ranks: host_s(ranks, num_calls=2) for ranks in (256, 1024)}
+        if repeat == 0:  # the first run of 1,024 ranks has just raised the peak memory
+            rank_kib = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before_kib) / 1024
+        long_s = {ranks: host_s(ranks, num_calls=50) for ranks in (256, 1024)}
+        rows["ranks_1024_calls_50_s"].append(long_s[1024])
+        for ranks in (256, 1024):  # both runs include the ranks' start, so their difference is 48 calls of each rank
+            rows[f"call_{ranks}_us"].append((long_s[ranks] - short_s[ranks]) / (48 * ranks) * 1e6)
+        rows.setdefault("launched_start_few_ms", []).append(_measure_start_ms(4, 60))
+        rows.setdefault("launched_start_ms", []).append(_measure_start_ms(64, 128))
+        _, call_s = launched_s(num_ranks=16, num_calls=300)
+        rows.setdefault("launched_call_us", []).append(call_s * 1e6)
     figures = {name: round(statistics.median(values), 3) for name, values in rows.items()}
     ratio = round(figures["call_1024_us"] / figures["call_256_us"], 3)
-    print(json.dumps({"benchmark": "engine", **figures, "kib_per_rank": round(grown_kib), "call_1024_over_256": ratio}))
+    print(json.dumps({"benchmark": "engine", **figures, "kib_per_rank": round(rank_kib), "call_1024_over_256": ratio}))
 
 
 if __name__ == "__main__":

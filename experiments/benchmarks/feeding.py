@@ -25,7 +25,7 @@ from harness.settings.composing import composed
 BATCH = 32
 SIDE = 64
 DECODED_BYTES = 150_000
-PARTS = 5  # the first of this many parts of a run is a warm-up
+PARTS = 5  # a run's steps are divided into this many parts, and the first part is not timed
 HERE = "experiments.benchmarks.feeding"
 
 
@@ -66,7 +66,7 @@ def plain(num_workers: int, steps: int, on_gpu: bool) -> float:
         loss = nn.functional.cross_entropy(model(images), labels)
         loss.backward()
         optimizer.step()
-        if step in (steps // PARTS, steps):
+        if step in (steps // PARTS, steps):  # read the clock after the warm-up, and at the end
             loss.item()  # wait for the GPU
             times_s.append(time.perf_counter())
     return BATCH * (steps - steps // PARTS) / (times_s[1] - times_s[0])
@@ -83,7 +83,7 @@ def twinclock(num_workers: int, steps: int, on_gpu: bool) -> tuple[float, float]
     execution = setup.machine.execute(make_program(setup), lambda samples: None)
     if execution.failure is not None:
         raise execution.failure
-    first = execution.observations[0]
+    first = execution.observations[0]  # there is one observation at the end of each part
     last = execution.observations[-1]
     return (last.samples - first.samples) / (last.time_s - first.time_s), execution.workers[0].data_s / execution.run_s
 
@@ -100,7 +100,7 @@ def main() -> None:
     for count in options.num_workers:
         arguments = count, options.steps, options.gpu
         rounds = [(twinclock(*arguments), plain(*arguments)) for _ in range(options.rounds)]
-        run_rate, data_frac = max(run for run, _ in rounds)
+        run_rate, data_frac = max(run_figures for run_figures, _ in rounds)  # the round with the highest rate
         plain_rate = max(rate for _, rate in rounds)
         rates = {"twinclock_samples_per_s": round(run_rate), "dataloader_samples_per_s": round(plain_rate)}
         ratios = {"ratio": round(run_rate / plain_rate, 3), "data_frac": round(data_frac, 3)}

@@ -59,13 +59,9 @@ def main() -> None:
             this_s.append(measure_wait_s(ROOT, Path(folder, "this"), arguments.settings))
             other_s.append(measure_wait_s(arguments.checkout, Path(folder, "other"), arguments.settings))
     ratios = [this / other for this, other in zip(this_s, other_s, strict=True)]
-    result = {
-        "benchmark": "first_step",
-        "this_s": round(statistics.median(this_s[1:]), 2),
-        "other_s": round(statistics.median(other_s[1:]), 2),
-        "this_over_other": round(statistics.median(ratios[1:]), 3),
-    }
-    print(json.dumps(result))
+    figures = {"this_s": round(statistics.median(this_s[1:]), 2), "other_s": round(statistics.median(other_s[1:]), 2)}
+    figures["this_over_other"] = round(statistics.median(ratios[1:]), 3)
+    print(json.dumps({"benchmark": "first_step", **figures}))
 
 
 if __name__ == "__main__":

@@ -41,17 +41,19 @@ def overrides(work_s: float, save_s: float, restart_s: float, mtbf_s: float) -> 
     problem = ["problem=least_squares", f"problem.samples={STEPS * HOSTS}", "problem.features=2", "target.loss=null"]
     algorithm = ["algorithm=all_reduce", "algorithm.batch_size=1", "algorithm.learning_rate=0.001"]
     times = [f"hardware.compute.seconds_per_sample={work_s}", f"checkpoint.every_s={work_s}"]
-    times += [f"checkpoint.save_s={save_s}", f"faults.mtbf_s={HOSTS * mtbf_s}"]
-    times += [f"faults.detect_s={restart_s / 4}", f"faults.restart_s={3 * restart_s / 4}"]
+    times += [f"checkpoint.save_s={save_s}", f"faults.mtbf_s={HOSTS * mtbf_s}"]  # this setting is for a single host
+    times += [f"faults.detect_s={restart_s / 4}", f"faults.restart_s={3 * restart_s / 4}"]  # they add up to R
     return [*machine, *problem, *algorithm, *times, "budget.epochs=1", "budget.observations=1", "tracking=files"]
 
 
 def compared(setup: Setup, case: tuple[float, float, float, float], seeds: int) -> dict[str, float]:
     """Return the goodput of all seeds together, the exact one, and their difference in standard errors."""
-    work_s, _, restart_s, mtbf_s = case
-    expected_s = (STEPS - 1) * work_s / exact_goodput(*case) + work_s / exact_goodput(work_s, 0, restart_s, mtbf_s)
+    work_s, save_s, restart_s, mtbf_s = case
+    # A step's expected time is its work divided by its goodput. All steps but the last one are saved.
+    saved_steps_s = (STEPS - 1) * work_s / exact_goodput(work_s, save_s, restart_s, mtbf_s)
+    expected_s = saved_steps_s + work_s / exact_goodput(work_s, 0, restart_s, mtbf_s)
     times_s = []
-    info = describe_run(setup, {}, None)
+    info = describe_run(setup, config={}, group=None)
     for seed in range(seeds):
         seeded = replace(setup, settings=replace(setup.settings, seed=seed))
         with tempfile.TemporaryDirectory() as folder:
@@ -61,10 +63,11 @@ def compared(setup: Setup, case: tuple[float, float, float, float], seeds: int) 
             raise outcome.failure
         times_s.append(outcome.summary["time/run_s"])
     mean_s = statistics.fmean(times_s)
-    error_s = statistics.stdev(times_s) / seeds**0.5
+    error_s = statistics.stdev(times_s) / seeds**0.5  # the standard error of `mean_s`
     goodput = STEPS * work_s / mean_s
-    errors = {"standard_error": goodput * error_s / mean_s, "errors": (expected_s - mean_s) / error_s}
-    return {"simulated": goodput, "exact": STEPS * work_s / expected_s, **errors}
+    goodput_error = goodput * error_s / mean_s  # the goodput has the same relative error as the time
+    figures = {"simulated": goodput, "exact": STEPS * work_s / expected_s, "standard_error": goodput_error}
+    return figures | {"errors": (expected_s - mean_s) / error_s}
 
 
 def main(seeds: int) -> None:

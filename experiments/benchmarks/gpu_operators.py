@@ -56,7 +56,8 @@ def matmul_s(row: Row) -> tuple[float, float]:
     dtype = _DTYPES[row.get("dtype", "bf16")]
     aten = torch.ops.aten
     left, right = (torch.empty(batch, rows, k, dtype=dtype, device="meta") for rows in (m, n))
-    right = right.mT if dtype.itemsize == 1 else right.view(batch, k, n)  # float8 kernels read only rows
+    # Either way, `right` gets the shape (batch, k, n). But float8 kernels need it in column-major order.
+    right = right.mT if dtype == _DTYPES["fp8"] else right.view(batch, k, n)
     result = torch.empty(batch, m, n, dtype=torch.bfloat16, device="meta")
     operator = aten._grouped_mm.default if "groups" in row else aten.bmm.default
     predicted_s = machine(row["gpu"]).compute.operator_s(operator, (left, right), {}, result)
@@ -67,11 +68,12 @@ def attention_s(row: Row) -> tuple[float, float]:
     """Return the predicted and the measured seconds of a pass of causal attention."""
     compute = machine(row["gpu"]).compute
     length = int(row["seq_len"])
-    sizes = int(row["qk_head_dim"]), int(row["v_head_dim"]), row["pass"] == "sdp_bwd"
+    heads = int(row["batch"]) * int(row["head_num"])
+    sizes = {"key_size": int(row["qk_head_dim"]), "value_size": int(row["v_head_dim"])}
     # Queries and keys both have `length` positions, and a query sees half of the keys on average.
-    attention = Attention(int(row["batch"]) * int(row["head_num"]), length, length, length / 2, *sizes)
-    reached = compute.flops_per_s["bfloat16"]
-    predicted_s = compute.kernels.attention_s(attention, reached, compute.gpu.num_multiprocessors)
+    attention = Attention(heads, length, length, visible=length / 2, is_backward=row["pass"] == "sdp_bwd", **sizes)
+    flops_per_s = compute.flops_per_s["bfloat16"]
+    predicted_s = compute.kernels.attention_s(attention, flops_per_s, compute.gpu.num_multiprocessors)
     # The table counts the masked half as flops too, so its rate stands for twice as many.
     return predicted_s + compute.kernel_latency_s, 2 * attention.flops / float(row["tflops"]) / 1e12
 
@@ -104,27 +106,34 @@ _PRICES = {"matmul": matmul_s, "attention": attention_s, "all_reduce": all_reduc
 _PRICES["grouped_matmul"] = matmul_s
 
 
+def _find_operator(row: Row) -> str:
+    """Return a row's operator. Without a column `operator`, the other columns tell which kind of table it is from."""
+    if "us" in row:
+        return row.get("operator", "all_reduce")
+    return row.get("operator", "attention" if "pass" in row else "matmul")
+
+
 def compared(path: Path, gpu: str | None) -> dict[str, dict[str, float]]:
-    """Return the errors of a table by GPU and kind of row. `gpu` stands in for a missing column `gpu`."""
+    """Return a table's errors by group, such as "h100, from 4 MiB". `gpu` stands in for a missing column `gpu`."""
     errors: dict[str, list[float]] = {}
     for row in read_table(path):
         row.setdefault("gpu", gpu or "")
-        default = "attention" if "pass" in row else "matmul"  # without a column `operator`, the other columns tell
-        operator = row.get("operator", "all_reduce" if "us" in row else default)
-        kind = [row["gpu"], operator] if "operator" in row else [row["gpu"]]  # the words of the key of its errors
+        operator = _find_operator(row)
+        group = [row["gpu"], operator] if "operator" in row else [row["gpu"]]
         if row.get("dtype") == "fp8":
-            kind.append("fp8")
-        row["gpu"] = "h100" if row["gpu"] == "h800" and "matmul" in operator else row["gpu"]
-        has_file = not row["gpu"] or (CONF / "hardware" / "compute" / f"{row['gpu']}.yaml").exists()
-        if operator not in _PRICES or row.get("dtype", "bf16") not in _DTYPES or not has_file:
+            group.append("fp8")
+        if row["gpu"] == "h800" and "matmul" in operator:
+            row["gpu"] = "h100"
+        is_unknown_gpu = row["gpu"] and not (CONF / "hardware" / "compute" / f"{row['gpu']}.yaml").exists()
+        if operator not in _PRICES or row.get("dtype", "bf16") not in _DTYPES or is_unknown_gpu:
             continue
         predicted_s, measured_s = _PRICES[operator](row)
-        if "bytes" in row:
+        if "bytes" in row:  # a collective
             if int(row["gpus"]) > 8:
-                kind.append("between hosts")
-            kind.append(f"{'from' if int(row['bytes']) >= 2**22 else 'below'} 4 MiB")
-        errors.setdefault(", ".join(kind), []).append(predicted_s / measured_s - 1)
-    return {name: errors_of(kind_errors) for name, kind_errors in errors.items()}
+                group.append("between hosts")
+            group.append("from 4 MiB" if int(row["bytes"]) >= 2**22 else "below 4 MiB")
+        errors.setdefault(", ".join(group), []).append(predicted_s / measured_s - 1)
+    return {name: errors_of(group_errors) for name, group_errors in errors.items()}
 
 
 def main() -> None:

@@ -68,9 +68,7 @@ def compare_crowd(repeats: int, overrides: list[str]) -> dict[str, Any]:
     pair = set_up_run(*HOGWILD, *overrides, "hardware.num_workers=2")
     crowd = set_up_run(*HOGWILD, *overrides, f"hardware.num_workers={CROWD}")
     train_setup(pair)  # warm-up
-    ratios = []
-    for _ in range(repeats):
-        ratios.append(train_setup(crowd)[RATE] / train_setup(pair)[RATE])
+    ratios = [train_setup(crowd)[RATE] / train_setup(pair)[RATE] for _ in range(repeats)]
     return {"ratio": statistics.median(ratios), "ratios": ratios}
 
 

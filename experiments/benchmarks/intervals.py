@@ -63,12 +63,13 @@ def count_winners(summaries: Mapping[str, Sequence[Summary]]) -> dict[str, float
     num_won = 0
     num_contradicted = 0
     for first, second in permutations(summaries, 2):
-        for pair in zip(summaries[first], summaries[second], strict=True):
-            times = [Times({0: [run[TIME]]}, needs_seeds=True, noise=Noise.from_target(run)) for run in pair]
-            wins = judge(*times).wins
-            num_pairs += 0.5  # each pair comes in both orders
-            num_won += wins
-            num_contradicted += wins and mean_times_s[first] > mean_times_s[second]
+        for pair in zip(summaries[first], summaries[second], strict=True):  # the two runs with the same seed
+            num_pairs += 0.5  # each pair comes in both orders, since `wins` only tells whether the first run wins
+            times = [Times(by_seed={0: [run[TIME]]}, needs_seeds=True, noise=Noise.from_target(run)) for run in pair]
+            if judge(*times).wins:
+                num_won += 1
+                if mean_times_s[first] > mean_times_s[second]:
+                    num_contradicted += 1
     return {"won": num_won / num_pairs, "contradicted": num_contradicted / num_pairs}
 
 
@@ -78,12 +79,9 @@ def measure_problem(overrides: Sequence[str], num_seeds: int) -> dict[str, float
     margins = []
     for runs in summaries.values():
         margins += [run[f"{SPEEDUP}_high"] / run[SPEEDUP] - 1 for run in runs]
-    figures = {
-        "speedup_held": measure_coverage(summaries, SPEEDUP),
-        "efficiency_held": measure_coverage(summaries, "stat/efficiency_ratio"),
-        "margin": median(margins),
-        **count_winners(summaries),
-    }
+    figures = {"speedup_held": measure_coverage(summaries, SPEEDUP)}
+    figures["efficiency_held"] = measure_coverage(summaries, "stat/efficiency_ratio")
+    figures |= {"margin": median(margins), **count_winners(summaries)}
     return {name: round(figure, 2) for name, figure in figures.items()}
 
 

@@ -125,10 +125,9 @@ def main() -> None:
                 run()
                 seconds.setdefault(name, []).append(time.perf_counter() - begin_s)
     cost_ns = {name: 1e9 * statistics.median(times[1:]) / len(rows.values) for name, times in seconds.items()}
-    ratios = {
-        "sklearn_unshuffled_over_storage_order": cost_ns["sklearn_unshuffled"] / cost_ns["storage_order"],
-        "sklearn_default_over_storage_order": cost_ns["sklearn_default"] / cost_ns["storage_order"],
-    }
+    ratios = {}
+    for name in ("sklearn_unshuffled", "sklearn_default"):
+        ratios[f"{name}_over_storage_order"] = cost_ns[name] / cost_ns["storage_order"]
     if "c_storage_order" in cost_ns:
         ratios["storage_order_over_c"] = cost_ns["storage_order"] / cost_ns["c_storage_order"]
         ratios["index_order_over_c"] = cost_ns["index_order"] / cost_ns["c_index_order"]

@@ -31,8 +31,9 @@ RUN += " problem=transformer_8b problem.fake=false problem.dtype=float32 target.
 def peaks_below(pid: int) -> dict[int, int]:
     """Return the peak resident bytes so far of a process and of all its descendants."""
     peaks = {}
-    with suppress(OSError, IndexError):  # it has ended
-        peaks[pid] = 1024 * int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0])
+    with suppress(OSError, IndexError):  # the process has ended meanwhile
+        status = Path(f"/proc/{pid}/status").read_text()
+        peaks[pid] = 1024 * int(status.partition("VmHWM:")[2].split()[0])  # the peak is in a line "VmHWM: 1234 kB"
         for children in Path(f"/proc/{pid}/task").glob("*/children"):
             for child in children.read_text().split():
                 peaks |= peaks_below(int(child))
@@ -40,7 +41,7 @@ def peaks_below(pid: int) -> dict[int, int]:
 
 
 def watched(command: list[str], file: Path) -> tuple[int, float]:
-    """Run a command, and return the largest peak of its processes and the seconds until it had created a file."""
+    """Run a command. Return the largest peak bytes of its processes, and the seconds until `file` appeared."""
     begin_s = time.perf_counter()
     peak = 0
     created_s = 0.0
@@ -56,7 +57,7 @@ def watched(command: list[str], file: Path) -> tuple[int, float]:
 
 
 def plain(workers: int, sizes: dict[str, int], folder: Path) -> tuple[int, float]:
-    """Return the peak and the seconds to the end of the first step of the script."""
+    """Return the peak memory of the plain script, and the seconds until it marks its first step's end with a file."""
     torchrun = [sys.executable, "-m", "torch.distributed.run", "--standalone", f"--nproc-per-node={workers}"]
     return watched([*torchrun, *map(str, [SCRIPT, folder, STEPS, *sizes.values()])], folder / "first_step")
 
@@ -79,13 +80,14 @@ def main() -> None:
         parser.add_argument(f"--{name}", type=int, default=default)
     parser.add_argument("overrides", nargs="*")
     options = parser.parse_args()
-    rounds = []
+    rounds = []  # for each repeat, the four numbers whose medians are printed
     sizes = {"vocabulary": 32000, "layers": options.layers, "width": 1024, "hidden": 2816, "heads": 16, "context": 32}
     for _ in range(options.repeats):
         with tempfile.TemporaryDirectory() as plain_dir, tempfile.TemporaryDirectory() as run_dir:
             script_bytes, script_s = plain(options.workers, sizes, Path(plain_dir))
             run_bytes, run_s = harness(options.workers, sizes, Path(run_dir), options.overrides)
-            rounds.append((script_bytes, run_bytes / script_bytes, script_s, run_s - script_s))
+            peak_ratio = run_bytes / script_bytes
+            rounds.append((script_bytes, peak_ratio, script_s, run_s - script_s))
             model_bytes = sum(file.stat().st_size for file in Path(run_dir, "run").glob("model*.safetensors"))
     plain_bytes, peak_ratio, plain_s, later_s = map(statistics.median, zip(*rounds, strict=True))
     figures = {"plain_peak_bytes": plain_bytes, "peak_over_plain": round(peak_ratio, 3)}

@@ -68,7 +68,8 @@ def build_passes(case: Case) -> Callable[[], object]:
     """Return a function that runs a layer forward and backward."""
     layer, arguments = case
     parameters = list(layer.parameters()) if isinstance(layer, nn.Module) else []
-    leaves = [tensor for tensor in dict.fromkeys([*arguments, *parameters]) if tensor.requires_grad]
+    tensors = dict.fromkeys([*arguments, *parameters])  # without duplicates: self-attention gets one input three times
+    leaves = [tensor for tensor in tensors if tensor.requires_grad]
 
     def run_forward() -> torch.Tensor:
         output = layer(*arguments)
@@ -81,7 +82,11 @@ def build_passes(case: Case) -> Callable[[], object]:
 def price_call(device: Roofline, call: Callable[[], object]) -> tuple[float, Counter[str]]:
     """Return the virtual seconds of a call, and its operators that have no price of their own."""
     charges_s: list[float] = []
-    meter = Meter(device, lambda launch_s, run_s: charges_s.append(launch_s + run_s), lambda: None, lambda: False, None)
+
+    def charge(launch_s: float, run_s: float) -> None:  # the meter calls this for each operator
+        charges_s.append(launch_s + run_s)
+
+    meter = Meter(device, charge, read=lambda: None, free=lambda: False, made=None)
     with meter:
         call()
     return sum(charges_s), meter.unpriced
@@ -109,18 +114,12 @@ def main() -> None:
         ratios[name] = round(times_s[name] / price_s, 2)
         unpriced += without_price
     factors = {name: max(ratio, 1 / ratio) for name, ratio in ratios.items()}
-    figures = {
-        "compute": options.compute,
-        "flops_per_s": device.flops_per_s["float32"],
-        "bytes_per_s": device.memory_bytes_per_s,
-        "layers": len(ratios),
-        "median_factor": round(statistics.median(factors.values()), 2),
-        "worst_factor": round(max(factors.values()), 2),
-        "far_off": {name: ratios[name] for name in ratios if factors[name] > MOST_FACTOR},
-        "unpriced": sorted(unpriced),
-        "real_over_price": ratios,
-    }
-    print(json.dumps(figures))
+    rates = {"flops_per_s": device.flops_per_s["float32"], "bytes_per_s": device.memory_bytes_per_s}
+    figures: dict[str, object] = {"compute": options.compute, **rates, "layers": len(ratios)}
+    figures["median_factor"] = round(statistics.median(factors.values()), 2)
+    figures["worst_factor"] = round(max(factors.values()), 2)
+    figures["far_off"] = {name: ratios[name] for name in ratios if factors[name] > MOST_FACTOR}
+    print(json.dumps({**figures, "unpriced": sorted(unpriced), "real_over_price": ratios}))
 
 
 if __name__ == "__main__":

@@ -40,20 +40,23 @@ CASES = {
 
 
 class _Counted(Curves):
-    rows = 0  # the number of rows that the run has reported so far
+    """A receiver of a run's live rows, which only counts them."""
+
+    rows = 0
 
     def add(self, row: Row) -> None:
         self.rows += 1
 
 
 def measured(overrides: Sequence[str], points: int) -> tuple[float, int]:
-    """Return the seconds of an epoch, and the rows that came during the run."""
+    """Return the seconds of an epoch with this many evaluation points, and the number of rows reported meanwhile."""
     measuring = [f"budget.observations={points}"]
     if points == 2:
         measuring.append("target.resolution=null")  # no probes
     setup = check_setup(build_setup(composed([*COMMON, *overrides, *measuring], as_hydra=True)))[0]
     curves = _Counted()
-    outcome = execute_setup(setup, describe_run(setup, {}, None), "", Progress(Console(file=io.StringIO())), curves)
+    info = describe_run(setup, config={}, group=None)
+    outcome = execute_setup(setup, info, label="", progress=Progress(Console(file=io.StringIO())), curves=curves)
     if outcome.failure is not None:
         raise outcome.failure
     return outcome.summary["perf/time_per_epoch_s"], curves.rows
@@ -67,15 +70,15 @@ def main(pairs: int, names: Sequence[str]) -> None:
         ratios = []
         live_rows = []
         for pair in range(pairs):
-            order = (2, 40) if pair % 2 else (40, 2)
-            runs = {points: measured(overrides, points) for points in order}  # (seconds of an epoch, rows)
-            ratios.append(runs[40][0] / runs[2][0])
-            live_rows.append(runs[40][1])
-        figures[name] = {
-            "ratio": round(statistics.median(ratios), 4),
-            "range": [round(min(ratios), 3), round(max(ratios), 3)],
-            "live_rows": statistics.median(live_rows),
-        }
+            order = (2, 40) if pair % 2 else (40, 2)  # the numbers of points take turns in going first
+            runs = {points: measured(overrides, points) for points in order}
+            rarely_evaluated_s, _ = runs[2]
+            often_evaluated_s, num_rows = runs[40]
+            ratios.append(often_evaluated_s / rarely_evaluated_s)
+            live_rows.append(num_rows)
+        spread = [round(min(ratios), 3), round(max(ratios), 3)]
+        ratio = round(statistics.median(ratios), 4)
+        figures[name] = {"ratio": ratio, "range": spread, "live_rows": statistics.median(live_rows)}
     print(json.dumps({"benchmark": "live", "pairs": pairs, **figures}))
 
 

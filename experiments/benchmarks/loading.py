@@ -23,7 +23,7 @@ import numpy as np
 ROOT = Path(__file__).parents[2]
 REPEATS = 3
 SIZES_MB = (20, 200)
-TOUCHED = 60_000_000  # numbers of 8 bytes: more than any loader needs
+TOUCHED = 60_000_000  # the length of an array of float64 that takes more memory than any loader needs
 FEATURES = 47_236  # as in RCV1
 NONZEROS = 75  # of a row, as in RCV1
 
@@ -33,14 +33,15 @@ def rows() -> str:
     random = np.random.default_rng(0)
     lines: list[str] = []
     while sum(map(len, lines)) < 1e6:
-        features = np.unique((FEATURES * random.random(1 + random.poisson(NONZEROS)) ** 3).astype(int)) + 1
+        positions = random.random(1 + random.poisson(NONZEROS)) ** 3  # in [0, 1); the cube favours the first features
+        features = np.unique((FEATURES * positions).astype(int)) + 1  # LIBSVM counts from 1
         pairs = zip(features, random.random(len(features)), strict=True)
         lines.append(f"{random.choice((-1, 1))} {' '.join(f'{index}:{value:.6g}' for index, value in pairs)}\n")
     return "".join(lines)
 
 
 def load(loader: str, path: Path) -> dict[str, float]:
-    """Load a file in this process, after a small one; return processor seconds, and megabytes of memory."""
+    """Load a file in this process, after a small one as a warm-up; return processor seconds and megabytes of memory."""
     if loader == "sklearn":
         from sklearn.datasets import load_svmlight_file  # noqa: PLC0415 - the other loaders do not need it
 
@@ -50,7 +51,7 @@ def load(loader: str, path: Path) -> dict[str, float]:
 
         def read(name: str) -> object:
             return characters.read(Path(name))
-    else:
+    else:  # "first" and "again" run the same code, but "again" finds the cache that "first" has filled
         import torch  # noqa: PLC0415 - the other loaders do not need it
 
         from harness.data_files import libsvm  # noqa: PLC0415
@@ -62,8 +63,8 @@ def load(loader: str, path: Path) -> dict[str, float]:
         small.write("1 1:1\n-1 2:1\n")
         small.flush()
         read(small.name)
-    np.ones(TOUCHED)  # otherwise the measured call would include a virtual machine's first use of this memory
-    Path("/proc/self/clear_refs").write_text("5")  # resets the peak
+    np.ones(TOUCHED)  # a virtual machine is slow when it first uses memory, so use it before the clock starts
+    Path("/proc/self/clear_refs").write_text("5")  # tells Linux to reset this process's peak memory
     before = peak_mb()
     begin_s = time.process_time()
     read(str(path))
@@ -94,11 +95,9 @@ def compare(path: Path) -> dict[str, float]:
     for loader, loader_runs in runs.items():
         for unit in ("s", "mb"):
             medians[f"{loader}_{unit}"] = statistics.median(run[unit] for run in loader_runs)
-    ratios = {
-        "time_ratio": medians["first_s"] / medians["sklearn_s"],
-        "memory_ratio": medians["first_mb"] / medians["sklearn_mb"],
-        "again_to_first": medians["again_s"] / medians["first_s"],
-    }
+    ratios = {"time_ratio": medians["first_s"] / medians["sklearn_s"]}
+    ratios["memory_ratio"] = medians["first_mb"] / medians["sklearn_mb"]
+    ratios["again_to_first"] = medians["again_s"] / medians["first_s"]
     return {name: round(value, 3) for name, value in (medians | ratios).items()}
 
 

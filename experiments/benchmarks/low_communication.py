@@ -28,12 +28,13 @@ from typing import Any
 from experiments.sweeping import Case, short
 
 GIGABIT = 1.25e8  # bytes/s
-UTILISATIONS = (0.5, 0.8, 0.9, 0.95, 0.99)
+UTILISATIONS = (0.5, 0.8, 0.9, 0.95, 0.99)  # the fractions of the time in which a method computes
 TOLERANCE = 0.1  # a prediction meets a utilisation if it waits at most this fraction longer than that allows
 SITES = ("hardware=sim_sites", "hardware/compute=h100", "problem=transformer_8b", "problem.vocabulary=32000")
 TABLE = (  # the setup of Streaming DiLoCo's table 4
     *SITES,
-    *(f"problem.{setting}" for setting in ("layers=48", "hidden=11008", "key_value_heads=32", "context=5696")),  # 0.8 s
+    *("problem.layers=48", "problem.hidden=11008", "problem.key_value_heads=32"),
+    "problem.context=5696",  # with this length, a step takes the paper's 0.8 s
     "hardware.network.devices_per_host=1",
     "hardware.network.bandwidth_bytes_per_s=1e12",
     "hardware.network.site_latency_s=0",
@@ -60,7 +61,7 @@ MEASURED_S = 300.0  # OpenDiLoCo's exchange
 
 def predicted(key: str, *settings: str) -> float:
     """Return one number of a prediction."""
-    return Case({}, settings, (key,)).row()[key]
+    return Case(labels={}, overrides=settings, keys=(key,)).row()[key]
 
 
 def waiting(settings: tuple[str, ...], gigabits: float) -> float:
@@ -77,13 +78,14 @@ def needed(waiting_at: Callable[[float], float], start: float) -> Iterator[float
     >>> [round(bandwidth, 1) for bandwidth in needed(lambda bandwidth: 2 / bandwidth, 0.5)]
     [2.0, 8.0, 18.0, 38.0, 198.0]
     """
-    points = [(1 / bandwidth, waiting_at(bandwidth)) for bandwidth in (start, 1.5 * start)]
+    points = [(1 / bandwidth, waiting_at(bandwidth)) for bandwidth in (start, 1.5 * start)]  # the (x, y) tried so far
     for utilisation in UTILISATIONS:
         allowed = 1 / utilisation - 1  # the seconds of waiting for each second of computing
         while True:
-            (far, far_waiting), (near, near_waiting) = points[-2:]  # `far` and `near` are values of 1 / bandwidth
-            inverse = near + (allowed - near_waiting) * (far - near) / (far_waiting - near_waiting)
-            if near_waiting <= (1 + TOLERANCE) * allowed:
+            (previous_x, previous_y), (last_x, last_y) = points[-2:]
+            # The line through the last two points reaches the allowed waiting at this value of 1 / bandwidth.
+            inverse = last_x + (allowed - last_y) * (previous_x - last_x) / (previous_y - last_y)
+            if last_y <= (1 + TOLERANCE) * allowed:
                 break
             points.append((inverse, waiting_at(1 / inverse)))
         yield 1 / inverse
@@ -92,9 +94,10 @@ def needed(waiting_at: Callable[[float], float], start: float) -> Iterator[float
 def main() -> None:
     """Print one JSON line."""
     figures: dict[str, Any] = {"benchmark": "low_communication"}
-    figures["step_s"] = predicted("predicted/inner_step_s", *TABLE, *METHODS["DiLoCo"][0])
+    diloco_settings, _ = METHODS["DiLoCo"]
+    figures["step_s"] = predicted("predicted/inner_step_s", *TABLE, *diloco_settings)
     for name, (settings, published) in METHODS.items():
-        bandwidths = list(needed(partial(waiting, settings), published[0] / 2))
+        bandwidths = list(needed(partial(waiting, settings), start=published[0] / 2))
         ratios = [needs / paper for needs, paper in zip(bandwidths, published, strict=True)]
         figures[name] = {"gigabits_per_s": bandwidths, "over_published": ratios}
     exchange_s = predicted("predicted/exchange_s", *OPEN_DILOCO)

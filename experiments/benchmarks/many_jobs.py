@@ -45,22 +45,24 @@ def copy_job(job: Path, setting: str, num_jobs: int) -> Path:
     jobs = []
     for number in range(num_jobs):
         folder = shutil.copytree(job, sweep / str(number))
-        algorithm = ("all_reduce", "ddp")[number % 2]
-        value = 1 + number // 2
+        algorithm = "ddp" if number % 2 else "all_reduce"
+        value = 1 + number // 2  # each value of the setting comes once with each algorithm
         manifest = json.loads((job / "manifest.json").read_text())
         manifest |= {"id": f"a{number:09d}", "varied": {"algorithm": algorithm, setting: value}, "suited": []}
-        manifest["tags"][0] = algorithm
+        manifest["tags"][0] = algorithm  # a run's first tag is the name of its algorithm
         if setting == RATE:
             manifest["config"]["algorithm"]["learning_rate"] = value
         else:
             manifest["config"]["hardware"]["network"]["bandwidth_bytes_per_s"] = value
         overrides = [f"algorithm={algorithm}", f"{setting}={value}"]
-        summary = json.loads((job / "summary.json").read_text().replace(JOB[0], " ".join(overrides)))
-        assert summary["speedup/tune_command"] in summary["run/warning"]  # each copy has the job's warning
+        label = " ".join(overrides)
+        # The job's warning quotes a command with its settings. Put the copy's settings there, so the warnings differ.
+        summary = json.loads((job / "summary.json").read_text().replace("algorithm=all_reduce", label))
+        assert summary["speedup/tune_command"] in summary["run/warning"]
         summary["run/id"] = manifest["id"]
         (folder / "manifest.json").write_text(json.dumps(manifest))
         (folder / "summary.json").write_text(json.dumps(summary))
-        journal.add(sweep, journal.Ended(number, " ".join(overrides), folder.name, "finished", 1.0, ""))
+        journal.add(sweep, journal.Ended(number, label, folder.name, status="finished", took_s=1.0, result=""))
         jobs.append(SavedJob(overrides, folder.name))
     save_sweep(sweep, ["-m", *JOB], jobs)
     return sweep
@@ -84,7 +86,7 @@ def main() -> None:
     ratios = {}
     with tempfile.TemporaryDirectory() as folder:
         job = run_job(Path(folder))
-        measure_cpu_s(conclude, job.parent)  # this imports Plotly and pandas
+        measure_cpu_s(conclude, job.parent)  # a warm-up: ending a sweep imports Plotly and pandas
         for shape, setting in (("conditions", BANDWIDTH), ("methods", RATE)):
             few = copy_job(job, setting, FEW)
             many = copy_job(job, setting, 10 * FEW)

@@ -79,28 +79,29 @@ def time_step(problem: Any, train: Callable[[int], None], round_steps: int) -> f
         train: trains for at least a given number of steps.
         round_steps: the steps of all workers in one round.
     """
-    stamps_s = []
+    stamps_s = []  # the processor time at which each step, of any worker, begins to compute its loss
     objective = type(problem).objective
 
     def stamp_objective(*arguments: Any) -> torch.Tensor:
         stamps_s.append(time.process_time())
         return objective(*arguments)
 
-    steps = round_steps * max(2, TIMED_STEPS // round_steps)
+    timed_steps = round_steps * max(2, TIMED_STEPS // round_steps)
     with patch(type(problem), "objective", stamp_objective):
-        train(steps + 3 * round_steps)  # with room for the first and the last round, which are not timed
+        train(timed_steps + 3 * round_steps)  # with room for the first and the last round, which are not timed
     end = len(stamps_s) - round_steps - 1  # the last loss before the last round
-    return (stamps_s[end] - stamps_s[end - steps]) / steps
+    return (stamps_s[end] - stamps_s[end - timed_steps]) / timed_steps
 
 
 def train_simulated(parts: dict[str, Any], steps: int) -> None:
-    """Execute an algorithm on simulated hardware."""
+    """Execute an algorithm on simulated hardware for this many steps in all. `parts` is a result of `build_parts`."""
     algorithm = parts["algorithm"]
     problem = parts["problem"]
     samples = steps * algorithm.batch_size
     preflight = algorithm.preflight(problem, parts["hardware"].workers_offered, samples / problem.num_samples)
-    program = Program(algorithm, problem, parts["data"], 0, samples, [samples], preflight=preflight)
-    if failure := parts["hardware"].execute(program, lambda samples: None).failure:
+    data = parts["data"]
+    run = Program(algorithm, problem, data, seed=0, budget_samples=samples, milestones=[samples], preflight=preflight)
+    if failure := parts["hardware"].execute(run, lambda samples: None).failure:
         raise failure
 
 
@@ -122,7 +123,8 @@ def train_in_pfl(parts: dict[str, Any], steps: int) -> None:
     clients = {number: list(map(np.asarray, problem.gather(shard))) for number, shard in enumerate(shards)}
     data = FederatedDataset.from_slices(clients, get_user_sampler("random", list(clients)))
     model = PyTorchModel(module, torch.optim.SGD, torch.optim.SGD(module.parameters(), lr=1.0))
-    rounds = NNAlgorithmParams(steps // ROUND_STEPS, sys.maxsize, COHORT, None)  # next to no evaluations
+    # The arguments are the rounds, the rounds between evaluations, and the clients for training and for validation.
+    rounds = NNAlgorithmParams(steps // ROUND_STEPS, sys.maxsize, COHORT, None)
     local = NNTrainHyperParams(
         local_batch_size=algorithm.batch_size,
         local_num_epochs=LOCAL_EPOCHS,

@@ -33,7 +33,7 @@ DEFAULT = str(Path(__file__).parent / "scripts" / "trainer.py")
 
 
 class Alternating(Recorder):
-    """A recorder that meters only every other block of steps, from the first on, and notes when each step ends."""
+    """The launcher's recorder, but it meters only blocks 0, 2, 4 and so on. It notes when each step ends."""
 
     def __init__(self, job: Job, rank: int, files: RankFiles) -> None:
         super().__init__(job, rank, files)
@@ -71,20 +71,15 @@ def measure(given: argparse.Namespace) -> dict[str, float]:
         command = [*torchrun, "-m", "experiments.benchmarks.metering", f"--folder={folder}", *sys.argv[1:]]
         subprocess.run(command, stdout=sys.stderr, env={"OMP_NUM_THREADS": "1", **os.environ}, check=True)
         steps_s = json.loads(Path(folder, "steps").read_text())
-    switches = range(0, len(steps_s) - BLOCK + 1, BLOCK)  # the first step of each whole block, which is left out
-    blocks_s = [statistics.median(steps_s[switch + 1 : switch + BLOCK]) for switch in switches]
-    pairs = list(zip(blocks_s[2::2], blocks_s[3::2], strict=False))  # (metered, plain); the first pair warms up
-    if len(pairs) < 2:  # quartiles need two pairs, after the one that warms up
+    starts = range(0, len(steps_s) - BLOCK + 1, BLOCK)  # a block's first step follows a switch, and is left out
+    blocks_s = [statistics.median(steps_s[start + 1 : start + BLOCK]) for start in starts]
+    pairs = list(zip(blocks_s[2::2], blocks_s[3::2], strict=False))  # (metered, plain); blocks 0 and 1 are a warm-up
+    if len(pairs) < 2:  # quartiles need two pairs, which makes six blocks with the warm-up
         sys.exit(f"the script took {len(steps_s)} optimizer steps, and at least {6 * BLOCK} are needed")
     low, middle, high = statistics.quantiles([metered / plain for metered, plain in pairs], n=4)
     plain_s = statistics.median(plain for _, plain in pairs)
-    return {
-        "metered_over_plain": middle,
-        "quartile_1": low,
-        "quartile_3": high,
-        "plain_step_s": plain_s,
-        "pairs": len(pairs),
-    }
+    ratios = {"metered_over_plain": middle, "quartile_1": low, "quartile_3": high}
+    return ratios | {"plain_step_s": plain_s, "pairs": len(pairs)}
 
 
 def main() -> None:

@@ -32,14 +32,10 @@ from experiments.benchmarks.published_runs import Unsupported
 from experiments.benchmarks.published_steps import Compared, compared_with
 from experiments.benchmarks.tables import Row, read_table
 
+_AUTOMODEL = ("algorithm.master_weights=false", "algorithm.float32_gradients=false", "algorithm.shard_frozen=true")
 _PRESETS = {  # by source: the settings that imitate its framework
     "pytorch/torchtitan": ("algorithm=torchtitan", "algorithm.attention_kernel=flash"),
-    "NVIDIA-NeMo/Automodel": (
-        "algorithm=torchtitan",
-        "algorithm.master_weights=false",
-        "algorithm.float32_gradients=false",
-        "algorithm.shard_frozen=true",
-    ),
+    "NVIDIA-NeMo/Automodel": ("algorithm=torchtitan", *_AUTOMODEL),
     "AnswerDotAI/fsdp_qlora": ("algorithm=parallel_3d", "algorithm/optimizer=adamw", "algorithm.shard_frozen=true"),
     "NVIDIA/NeMo": ("algorithm=megatron", "algorithm.tensor_overlap=all", "algorithm.float32_gradients=false"),
     "yanring/Megatron-MoE-ModelZoo": ("algorithm=megatron", "algorithm.balance=layers"),

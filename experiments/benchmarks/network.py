@@ -74,12 +74,9 @@ def random_flows_s(num_flows: int, num_hosts: int) -> float:
 def main() -> None:
     """Print one JSON line."""
     ring_s(8, shortcuts=False)  # loads compiled code
-    figures = {
-        "ring_256_s": ring_s(256, shortcuts=False),
-        "ring_1024_s": ring_s(1024, shortcuts=False),
-        "random_1000_flows_512_hosts_s": random_flows_s(1000, 512),
-        "ring_16384_alone_s": ring_s(16_384, shortcuts=True),
-    }
+    figures = {f"ring_{num_ranks}_s": ring_s(num_ranks, shortcuts=False) for num_ranks in (256, 1024)}
+    figures["random_1000_flows_512_hosts_s"] = random_flows_s(1000, 512)
+    figures["ring_16384_alone_s"] = ring_s(16_384, shortcuts=True)
     ratio = figures["ring_256_s"] / ring_s(256, shortcuts=True)
     print(json.dumps({"benchmark": "network", **figures, "solver_over_shortcut_256": ratio}))
 

@@ -82,13 +82,11 @@ def measure(steps: Mapping[str, int]) -> dict[str, dict[str, float]]:
 
 def _summarize_pairs(pairs: list[tuple[float, float]]) -> dict[str, float]:
     ratios = sorted(harness / script for harness, script in pairs)
-    return {
-        "ratio": round(statistics.median(ratios), 3),
-        "ratio_min": round(ratios[0], 3),
-        "ratio_max": round(ratios[-1], 3),
-        "harness_us_per_step": round(1e6 * statistics.median(harness for harness, _ in pairs)),
-        "script_us_per_step": round(1e6 * statistics.median(script for _, script in pairs)),
-    }
+    harness_us = round(1e6 * statistics.median(harness for harness, _ in pairs))
+    script_us = round(1e6 * statistics.median(script for _, script in pairs))
+    spread = {"ratio_min": round(ratios[0], 3), "ratio_max": round(ratios[-1], 3)}
+    times_us = {"harness_us_per_step": harness_us, "script_us_per_step": script_us}
+    return {"ratio": round(statistics.median(ratios), 3), **spread, **times_us}
 
 
 @contextmanager

@@ -92,13 +92,11 @@ def main() -> None:
     sys.path.append(str(SCRIPTS))
     timings = [time_checks(script) for script in sorted(SCRIPTS.glob("*.py"))]
     checks_s = [check_s for check_s, _ in timings]
-    result = {
-        "benchmark": "own_code",
-        "assumptions_s": {"median": round(median(checks_s), 3), "most": round(max(checks_s), 3)},
-        "over_dry_runs": round(median(check_s / others_s for check_s, others_s in timings), 2),
-        "peak_mib": {"4 ranks": few_mib, "40 ranks": many_mib, "ratio": round(many_mib / few_mib, 2)},
-    }
-    print(json.dumps(result))
+    assumptions_s = {"median": round(median(checks_s), 3), "most": round(max(checks_s), 3)}
+    over_dry_runs = round(median(check_s / others_s for check_s, others_s in timings), 2)
+    peak_mib = {"4 ranks": few_mib, "40 ranks": many_mib, "ratio": round(many_mib / few_mib, 2)}
+    figures = {"assumptions_s": assumptions_s, "over_dry_runs": over_dry_runs, "peak_mib": peak_mib}
+    print(json.dumps({"benchmark": "own_code", **figures}))
 
 
 if __name__ == "__main__":

@@ -21,18 +21,19 @@ GIGABYTES_PER_S = {
 
 def format_test(kind: str, num_hosts: int, per_host: int, times_s: Mapping[int, float]) -> str:
     """Return what nccl-tests would print for a collective that takes these times, by size in bytes."""
-    count = num_hosts * per_host  # the ranks
+    num_ranks = num_hosts * per_host
     lines = [f"# Collective test starting: {TESTS[kind]}"]
-    for rank in range(count):
+    for rank in range(num_ranks):
         lines.append(f"#  Rank {rank:2} Group  0 Pid {1000 + rank} on host{rank // per_host} device {rank % per_host}")
     lines.append("#  size  count  type  redop  root" + 2 * "  time  algbw  busbw  #wrong")  # out of place, and in place
     for size, time_s in times_s.items():
-        elements = size // 4 // (1 if kind in ("all_reduce", MESSAGE) else count)  # floats: all, or one rank's part
-        bus_bytes = count_bus_bytes(kind, count, size)
-        result = f"{1e6 * time_s:.2f}  {size / time_s / 1e9:.2f}  {bus_bytes / time_s / 1e9:.2f}"
-        operation = "sum" if "reduce" in kind or kind == MESSAGE else "none"
-        wrong = "N/A" if kind in ("all_to_all", MESSAGE) else "0"
-        lines.append(f"  {size}  {elements}  float  {operation}  -1  {result}  0  {result}  {wrong}")
+        num_parts = 1 if kind in ("all_reduce", MESSAGE) else num_ranks  # `MESSAGE` is a send with its receive
+        count = size // 4 // num_parts  # the column has the floats of one part, of 4 bytes each
+        bus_bytes = count_bus_bytes(kind, num_ranks, size)
+        timing = f"{1e6 * time_s:.2f}  {size / time_s / 1e9:.2f}  {bus_bytes / time_s / 1e9:.2f}"  # us, GB/s, GB/s
+        redop = "sum" if "reduce" in kind or kind == MESSAGE else "none"
+        wrong_in_place = "N/A" if kind in ("all_to_all", MESSAGE) else "0"
+        lines.append(f"  {size}  {count}  float  {redop}  -1  {timing}  0  {timing}  {wrong_in_place}")
     return "\n".join(lines) + "\n"
 
 
@@ -41,7 +42,7 @@ def main() -> None:
     for kind, rates in GIGABYTES_PER_S.items():
         for num_hosts, rate in zip(HOSTS, rates, strict=True):
             time_s = count_bus_bytes(kind, 8 * num_hosts, SIZE_BYTES) / rate / 1e9
-            print(format_test(kind, num_hosts, 8, {SIZE_BYTES: time_s}))
+            print(format_test(kind, num_hosts, per_host=8, times_s={SIZE_BYTES: time_s}))
 
 
 if __name__ == "__main__":

@@ -32,10 +32,8 @@ _GPUS_PER_HOST = 8
 _TIE = 1.1  # published steps within this factor have no ranking
 # BytePS cuts tensors at 4 MB (byteps/common/global.cc). With 32 buckets, those of ResNet-50 have 3 MB, and the messages
 # of VGG-16 to four servers 4 MB.
-_SERVERS = (
-    "algorithm=parameter_server algorithm/inner=all_reduce algorithm.consistency=synchronous "
-    "algorithm.push_buckets=32 algorithm.num_servers={hosts}"
-)
+_SERVERS = "algorithm=parameter_server algorithm/inner=all_reduce algorithm.consistency=synchronous"
+_SERVERS += " algorithm.push_buckets=32 algorithm.num_servers={hosts}"
 _FAMILIES = {  # the settings for each value of the column `family`
     "all_reduce": "algorithm=ddp",
     "gossip": "algorithm=stochastic_gradient_push algorithm/inner=all_reduce algorithm.overlap=true",

@@ -29,7 +29,7 @@ def _join_linears(*parts: nn.Linear) -> nn.Linear:
 
 def _rotate(x: Tensor, rotation: Tensor) -> Tensor:
     """Apply the rotary embedding to shape (samples, positions, heads, head size)."""
-    cosine, sine = rotation[:, : x.size(1), None]
+    cosine, sine = rotation[:, : x.size(1), None]  # each (positions, 1, head size / 2)
     left, right = x.chunk(2, -1)
     return torch.cat([left * cosine - right * sine, right * cosine + left * sine], -1).to(x.dtype)
 
@@ -61,40 +61,44 @@ class NanotronBlock(nn.Module):
 
     def _attend(self, joined: Tensor) -> Tensor:
         """Return the attention of joined queries, keys and values, with the copies that nanotron makes of them."""
-        heads = joined.unflatten(-1, (-1, self.head_size))
-        kv_heads = heads.size(2) // (self.group + 2)  # each comes with `group` query heads, a key and a value
-        if self.group == 1:
+        heads = joined.unflatten(-1, (-1, self.head_size))  # (samples, positions, heads of all three kinds, head size)
+        kv_heads = heads.size(2) // (self.group + 2)  # for each key head there are `group` query heads and a value head
+        if self.group == 1:  # the three have the same shape, so one copy serves for all
             query, key, value = heads.unflatten(2, (3, kv_heads)).movedim(2, 0).contiguous()
         else:
             parts = heads.split([self.group * kv_heads, kv_heads, kv_heads], 2)
             query, key, value = (part.contiguous() for part in parts)
-        key, value = torch.stack([key, value]).movedim(0, 2).contiguous().unbind(2)  # copies only, as nanotron does
+        # This changes no value and no shape. It is here for the cost of the copies with which nanotron packs the two.
+        key, value = torch.stack([key, value]).movedim(0, 2).contiguous().unbind(2)
         rotated = _rotate(query, self.rotation), _rotate(key, self.rotation), value
-        query, key, value = (part.transpose(1, 2) for part in rotated)
+        query, key, value = (part.transpose(1, 2) for part in rotated)  # (samples, heads, positions, head size)
         mixed = scaled_dot_product_attention(query, key, value, is_causal=True, enable_gqa=True)
         return mixed.transpose(1, 2).flatten(2)
 
 
 class _CrossEntropy(torch.autograd.Function):
-    """The loss of each token, from logits of shape (tokens, this worker's vocabulary), as if that held all targets."""
+    """The loss of each token, from logits of shape (tokens, this worker's part of the vocabulary).
+
+    `split` reduces over the workers that divide the vocabulary, if any do. Only the costs are right, not the values.
+    """
 
     @staticmethod
     @override
     def forward(ctx: Any, logits: Tensor, targets: Tensor, split: FeatureSplit | None) -> Tensor:
-        top = logits.amax(1, keepdim=True)  # `split` joins the workers that divide the vocabulary; None if none do
-        softmax = logits - (split.largest(top) if split else top)  # still logits; the next steps work in place
-        target_logits = softmax.gather(1, targets)
-        total = softmax.exp_().sum(1, keepdim=True)
+        top = logits.amax(1, keepdim=True)
+        shifted = logits - (split.largest(top) if split else top)
+        target_logits = shifted.gather(1, targets)
+        total = shifted.exp_().sum(1, keepdim=True)
         if split:
             target_logits, total = split.sum(target_logits), split.sum(total)
-        ctx.save_for_backward(softmax.div_(total))
+        ctx.save_for_backward(shifted.div_(total))  # `exp_` and `div_` have turned it into the softmax, in place
         return total.log() - target_logits
 
     @staticmethod
     @override
     def backward(ctx: Any, gradient: Tensor) -> tuple[Tensor, None, None]:
         (softmax,) = ctx.saved_tensors
-        softmax[:, :1] -= 1  # stands for the targets' columns: an element of each row is written
+        softmax[:, :1] -= 1  # the true gradient subtracts 1 in each row's target column; column 0 costs the same
         return softmax.mul_(gradient), None, None
 
 

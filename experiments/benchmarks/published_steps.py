@@ -130,16 +130,14 @@ def compared_with(row: Row, settings: list[str]) -> Compared:
 
 def summary(results: list[Compared]) -> dict[str, Any]:
     """Return the errors of all rows."""
-    wrong = Counter(row.fits for row in results if row.fits != row.fitted)  # wrong verdicts, by what was predicted
-    fits = {"rows": len(results), "right": round(1 - wrong.total() / max(1, len(results)), 3)}
+    wrongly_fits = sum(row.fits and not row.fitted for row in results)
+    wrongly_too_large = sum(row.fitted and not row.fits for row in results)
+    fits = {"rows": len(results), "right": round(1 - (wrongly_fits + wrongly_too_large) / max(1, len(results)), 3)}
+    fits |= {"wrongly_fits": wrongly_fits, "wrongly_too_large": wrongly_too_large}
     step_errors = [row.step_error for row in results if row.step_error is not None]
     memory_errors = [row.memory_error for row in results if row.memory_error is not None]
-    return {
-        "step": errors_of(step_errors),
-        "step_central_80": np.percentile(step_errors, [10, 90]).round(3).tolist() if step_errors else None,
-        "memory": errors_of(memory_errors),
-        "fits": fits | {"wrongly_fits": wrong[True], "wrongly_too_large": wrong[False]},
-    }
+    middle = np.percentile(step_errors, [10, 90]).round(3).tolist() if step_errors else None
+    return {"step": errors_of(step_errors), "step_central_80": middle, "memory": errors_of(memory_errors), "fits": fits}
 
 
 def near_the_best(rows: list[tuple[int, Row]], within: float) -> list[tuple[int, Row]]:

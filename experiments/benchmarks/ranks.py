@@ -52,7 +52,7 @@ CASES = {
     "synchronous_server": ("algorithm=parameter_server", "algorithm.consistency=synchronous"),
     "hogwild": ("algorithm=hogwild",),
 }
-# The profiler does not see calls through ctypes, but each call of a futex locates its word first.
+# cProfile does not see a futex, which is called through ctypes. So count `Doorbells._locate`, which precedes each one.
 SYSTEM_CALL = re.compile(r"built-in method (fcntl|posix|select)\.|of 'select\.|^Doorbells\._locate$|^yield_core$")
 
 Counts = dict[str, float]
@@ -79,7 +79,7 @@ class CountedProgram(Program):
                 profile.enable()
             return setup_s
 
-        # Checks for dead ranks come with the time spent waiting, which sharing a core stretches.
+        # A waiting rank checks for dead ranks every `CHECK_S`. Waits are long on a shared core, so make checks rare.
         with patch.object(worker._place, "start_clock", start_counting), patch.object(progress, "CHECK_S", 10.0):
             super().run(worker)
         profile.disable()
@@ -109,7 +109,7 @@ def measure_case(settings: Sequence[str], num_workers: int, steps: int) -> dict[
     overrides.append(f"budget.epochs={steps * num_workers * BATCH / num_samples}")
     run = check_setup(build_setup(composed(overrides, as_hydra=True)))[0]
     program = make_program(run)
-    parts = {field.name: getattr(program, field.name) for field in fields(program)}
+    program_fields = {field.name: getattr(program, field.name) for field in fields(program)}
     readings: list[tuple[float, float]] = []  # the host time and the main process's CPU time
 
     def read_clocks(samples: int) -> None:  # the execution calls this with the samples so far
@@ -120,17 +120,18 @@ def measure_case(settings: Sequence[str], num_workers: int, steps: int) -> dict[
     for profiles in (True, False):
         readings.clear()
         with tempfile.TemporaryDirectory() as folder:
-            counted = CountedProgram(**parts, folder=Path(folder), profiles=profiles)
+            counted = CountedProgram(**program_fields, folder=Path(folder), profiles=profiles)
             execution = run.machine.execute(counted, read_clocks)
             if execution.failure is not None:
                 raise execution.failure
-            ranks = [json.loads(Path(folder, str(rank)).read_text()) for rank in range(run.machine.workers_offered)]
-        for role, members in (("worker", ranks[:num_workers]), ("server", ranks[num_workers:])):
+            by_rank = [json.loads(Path(folder, str(rank)).read_text()) for rank in range(run.machine.workers_offered)]
+        for role, members in (("worker", by_rank[:num_workers]), ("server", by_rank[num_workers:])):
             if not members:  # the algorithm has no server
                 continue
-            for name in members[0]:
+            for name in members[0]:  # all ranks count the same things
                 total = sum(counts[name] for counts in members)
-                figures.setdefault(role, {})[name] = round(total * BATCH / program.budget_samples, 1)  # for one step
+                per_step = total * BATCH / program.budget_samples  # each step of a worker takes `BATCH` samples
+                figures.setdefault(role, {})[name] = round(per_step, 1)
     return figures | {"main_cpu_frac": compute_cpu_frac(readings)}
 
 

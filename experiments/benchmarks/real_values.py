@@ -71,10 +71,9 @@ def main() -> None:
     time_pair(1, 1)  # imports modules and loads compiled code
     pairs = [time_pair(options.steps, algorithm.batch_size) for _ in range(options.repeats)]
     size = sum(parameter.numel() for parameter in problem.build_model(torch.device("cpu"), 0).parameters())
-    figures = {
-        "plain_s": round(statistics.median(plain for plain, _ in pairs), 2),
-        "simulated_over_plain": round(statistics.median(simulated / plain for plain, simulated in pairs), 3),
-    }
+    loop_s = statistics.median(plain for plain, _ in pairs)
+    ratio = statistics.median(simulated / plain for plain, simulated in pairs)
+    figures = {"plain_s": round(loop_s, 2), "simulated_over_plain": round(ratio, 3)}
     print(json.dumps({"benchmark": "real_values", "parameters": size, **vars(options), **figures}))
 
 

@@ -61,9 +61,7 @@ def compare_with_tuning(study: Path, name: str) -> dict[str, float]:
         "default_batch": [*machine, f"problem={name}_recipe"],
         "own_batch": [*machine, f"problem={name}_recipe", f"algorithm.batch_size={row.setup.algorithm.batch_size}"],
     }
-    times_s = {}
-    for label, overrides in runs.items():
-        times_s[label] = median(measure_times(study, *overrides))
+    times_s = {label: median(measure_times(study, *overrides)) for label, overrides in runs.items()}
     tuned_s = times_s.pop("tuned")
     return {label: round(time_s / tuned_s, 2) for label, time_s in times_s.items()}
 

@@ -35,13 +35,13 @@ PARTS = 25  # a pass is timed in this many parts
 
 def kernels(nonzeros: int) -> dict[str, tuple[Kernel, int, int, float]]:
     """Return each kernel's case by name: the kernel, the visits of a pass, its model's length, and its step size."""
-    rows, labels = sparse_rows(SAMPLES, FEATURES, nonzeros, 0.05, 0)
+    rows, labels = sparse_rows(SAMPLES, FEATURES, nonzeros, label_noise=0.05, seed=0)
     rows = rows.to(torch.float32)
     labels = labels.float()
     plain = SparseLinearKernel(rows, labels, LOGISTIC)
     linear, hinge = (SparseLinearKernel(rows, labels, loss, L2) for loss in (LOGISTIC, HINGE))
     zeros = torch.zeros
-    by_samples: dict[str, tuple[Kernel, float]] = {
+    by_samples: dict[str, tuple[Kernel, float]] = {  # the kernels that visit samples, each with its step size
         "sgd": (plain, 0.1),
         "sgd with l2": (linear, 0.1),
         "full_gradient": (FullGradientKernel(plain, zeros(FEATURES), zeros(SAMPLES)), 1 / SAMPLES),
@@ -51,6 +51,7 @@ def kernels(nonzeros: int) -> dict[str, tuple[Kernel, int, int, float]]:
         "dual_coordinate_descent, logistic": (DualKernel(linear, zeros(SAMPLES)), 1.0),
     }
     cases = {name: (kernel, SAMPLES, FEATURES, step) for name, (kernel, step) in by_samples.items()}
+    # Coordinate descent is the other way round: it visits features, and its model has a margin for each sample.
     return cases | {"coordinate_descent": (PrimalKernel(linear, zeros(FEATURES)), FEATURES, SAMPLES, 1.0)}
 
 
@@ -92,15 +93,15 @@ def main() -> None:
         cases = kernels(nonzeros)
         lengths.append({name: len(kernel.indices) / visits for name, (kernel, visits, _, _) in cases.items()})
         times.append(best_s(cases))
-    long_lengths = lengths[-1]
-    long_times_s = times[-1]
-    unit_s = long_times_s["sgd"] / long_lengths["sgd"]
-    samples_s = {name: without_nonzeros_s(name, lengths, times) for name in long_times_s}
+    _, long_lengths = lengths
+    _, long_times_s = times
+    unit_s = long_times_s["sgd"] / long_lengths["sgd"]  # the seconds of a nonzero in SGD
+    empty_visits_s = {name: without_nonzeros_s(name, lengths, times) for name in long_times_s}
     costs = {}
-    for name, sample_s in samples_s.items():
-        sample_cost = max(0.0, sample_s - samples_s["sgd"]) / unit_s
-        cost = (long_times_s[name] / unit_s - sample_cost) / long_lengths[name]
-        costs[name] = {"relative_cost": round(cost, 2), "relative_sample_cost": round(sample_cost, 1)}
+    for name, empty_visit_s in empty_visits_s.items():
+        sample_cost = max(0.0, empty_visit_s - empty_visits_s["sgd"]) / unit_s
+        nonzero_cost = (long_times_s[name] / unit_s - sample_cost) / long_lengths[name]
+        costs[name] = {"relative_cost": round(nonzero_cost, 2), "relative_sample_cost": round(sample_cost, 1)}
     print(json.dumps({"sgd_nonzero_s": unit_s, **costs}))
 
 

@@ -64,11 +64,9 @@ def main() -> None:
     figures = {"script": Path(options.script).name, "num_workers": options.num_workers, "simulated_step_s": simulated_s}
     for name, summaries in runs.items():
         steps_s = [run[STEP] for run in summaries]
-        figures[name] = {
-            "error": simulated_s / statistics.median(steps_s) - 1,
-            "step_s": steps_s,
-            "disturbed_frac": max(run.get("perf/disturbed_frac", 0.0) for run in summaries),
-        }
+        error = simulated_s / statistics.median(steps_s) - 1
+        disturbed_frac = max(run.get("perf/disturbed_frac", 0.0) for run in summaries)
+        figures[name] = {"error": error, "step_s": steps_s, "disturbed_frac": disturbed_frac}
     print(json.dumps(figures))
 
 

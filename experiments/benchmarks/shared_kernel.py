@@ -39,7 +39,7 @@ def passes(shared: torch.Tensor, folder: Path) -> dict[str, Pass]:
     labels = labels.float()
     kernel = SparseLinearKernel(rows, labels, LOGISTIC)
 
-    def make_kernel_pass(kernel: Kernel, *models: Model) -> Pass:
+    def make_kernel_pass(kernel: Kernel, *models: Model) -> Pass:  # takes a model for each thread
         return lambda thread, samples: kernel(models[thread], samples, LEARNING_RATE)
 
     def make_c_pass(prefetch_model: bool) -> Pass:
@@ -52,10 +52,11 @@ def passes(shared: torch.Tensor, folder: Path) -> dict[str, Pass]:
     by_name["shared"] = make_kernel_pass(kernel, shared, shared)
     by_name["replicas"] = make_kernel_pass(kernel, shared.clone(), shared.clone())
     for count in HOT_COORDINATES:
+        # The layout renumbers the coordinates so that the hottest come first. Each thread gets a replica of those.
         slots = torch.full((FEATURES,), -1, dtype=torch.int32)  # each coordinate's place in a replica; -1 for none
         slots[:count] = torch.arange(count, dtype=torch.int32)
-        models = (SplitModel(shared, torch.zeros(count), slots, prefix=count) for _ in range(2))
-        layout = laid_out(kernel, "as_given", number_bytes=4, seed=0, num_hot=count)  # the hottest come first
+        models = (SplitModel(cold=shared, hot=torch.zeros(count), slots=slots, prefix=count) for _ in range(2))
+        layout = laid_out(kernel, "as_given", number_bytes=4, seed=0, num_hot=count)
         by_name[f"hot_{count}"] = make_kernel_pass(layout.kernel, *models)
     return by_name
 
@@ -68,7 +69,7 @@ def main() -> None:
     if len(cores) < 2:
         sys.exit("this benchmark needs two cores")
     halves = torch.randperm(SAMPLES, generator=torch.Generator().manual_seed(0), dtype=torch.int32).chunk(2)
-    os.sched_setaffinity(0, cores[:1])
+    os.sched_setaffinity(0, cores[:1])  # pins this thread to the first core; 0 means the calling thread
     seconds: dict[str, list[float]] = {}
     with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(1) as other:
         other.submit(os.sched_setaffinity, 0, cores[1:2]).result()  # pins the second thread to the second core

@@ -76,13 +76,9 @@ CASES = {  # the cases of the part `model`: the settings of the problem, and tho
 
 @dataclass(frozen=True)
 class Watched(Program):
-    """A program that records for how long each worker was ready to run while others had its core.
+    """A program that records for how long each worker was ready to run while others had its core."""
 
-    Args:
-        stolen_s: these seconds for each worker, if workers are threads of this process.
-    """
-
-    stolen_s: list[float] = field(default_factory=list)
+    stolen_s: list[float] = field(default_factory=list)  # one entry a worker, if workers are threads of this process
 
     def run(self, worker: Rank) -> None:
         """Do one worker's whole training."""
@@ -110,11 +106,7 @@ class Case:
     observed: Sequence[float] = (*STEADY, 1.0)
 
     def run(self) -> Execution:
-        """Run the case once.
-
-        Raises:
-            TwinclockError: if it fails.
-        """
+        """Run the case once, and raise a `TwinclockError` if it fails."""
         return self.watched()[0]
 
     def watched(self) -> tuple[Execution, float]:
@@ -217,10 +209,9 @@ def whole_run() -> Figures:
 def locks() -> Figures:
     """Return the speedup in throughput over the best sequential kernel, by lock."""
     by_lock: dict[str, tuple[str, ...]] = {lock: (f"locking={lock}",) for lock in LOCKINGS}
-    return {
-        "sparse": speedups(problem_of(*SPARSE, "synthetic_samples=40000"), by_lock),
-        "hot": speedups(problem_of(*HOT, "synthetic_samples=40000"), by_lock),
-    }
+    sparse = speedups(problem_of(*SPARSE, "synthetic_samples=40000"), by_lock)
+    hot = speedups(problem_of(*HOT, "synthetic_samples=40000"), by_lock)
+    return {"sparse": sparse, "hot": hot}
 
 
 def crossover() -> Figures:

@@ -21,10 +21,8 @@ from harness.environment.system import allowed_cpus
 
 SWEEP = "-m algorithm=all_reduce,gossip,local_sgd hardware.num_workers=2,4 seed=0,1 hardware=sim_ethernet"
 PROBLEM = "problem=mnist1d budget.epochs=0.3 tracking=files"
-BOTH_CLOCKS = (
-    "-m experiment=mnist1d algorithm=all_reduce,hogwild,parameter_server,gossip,federated,pipeline,fsdp "
-    "hardware=numa2,sim_here hardware.num_workers=2 seed=0,1,2"
-)
+BOTH_CLOCKS = "-m experiment=mnist1d algorithm=all_reduce,hogwild,parameter_server,gossip,federated,pipeline,fsdp"
+BOTH_CLOCKS += " hardware=numa2,sim_here hardware.num_workers=2 seed=0,1,2"
 
 
 def time_sweep(arguments: Sequence[str]) -> float:

@@ -56,19 +56,20 @@ def measure(overrides: list[str], steps: int, repeats: int) -> dict[str, float]:
     workers = hardware.workers_offered
     samples = steps * algorithm.batch_size
     preflight = algorithm.preflight(problem, workers, samples / problem.num_samples)
-    whole = Program(algorithm, problem, data, 0, samples, [samples], preflight=preflight)
+    whole = Program(algorithm, problem, data, seed=0, budget_samples=samples, milestones=[samples], preflight=preflight)
     global_batch = workers * algorithm.batch_size
-    first = replace(whole, budget_samples=global_batch, milestones=[global_batch])  # only each worker's first step
-    # A row has the seconds of the plain loop, of the whole execution, and of one step of each worker.
-    rows = [(plain_s(whole), simulated_s(hardware, whole), simulated_s(hardware, first)) for _ in range(repeats + 1)]
-    del rows[0]  # it imports modules and loads compiled code
-    further = [(whole_s - first_s) / (steps - workers) / (loop_s / steps) for loop_s, whole_s, first_s in rows]
-    return {
-        "plain_step_us": round(statistics.median(loop_s for loop_s, _, _ in rows) / steps * 1e6),
-        "simulated_over_plain": round(statistics.median(whole_s / loop_s for loop_s, whole_s, _ in rows), 2),
-        "further_over_plain": round(statistics.median(further), 2),
-        "start_ms": round(statistics.median(first_s for _, _, first_s in rows) * 1e3),
-    }
+    start = replace(whole, budget_samples=global_batch, milestones=[global_batch])  # only each worker's first step
+    rounds = []
+    for _ in range(repeats + 1):
+        loop_s = plain_s(whole)
+        whole_s = simulated_s(hardware, whole)
+        start_s = simulated_s(hardware, start)
+        further_step_s = (whole_s - start_s) / (steps - workers)
+        rounds.append((loop_s, whole_s / loop_s, further_step_s / (loop_s / steps), start_s))
+    del rounds[0]  # the first round imports modules and loads compiled code
+    loop_s, whole_ratio, further_ratio, start_s = map(statistics.median, zip(*rounds, strict=True))
+    ratios = {"simulated_over_plain": round(whole_ratio, 2), "further_over_plain": round(further_ratio, 2)}
+    return {"plain_step_us": round(loop_s / steps * 1e6), **ratios, "start_ms": round(start_s * 1e3)}
 
 
 def main() -> None:

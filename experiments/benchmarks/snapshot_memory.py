@@ -54,7 +54,8 @@ class Wide(Layered):
 
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
         """Return rows that are their own targets."""
-        return (torch.sin(samples[:, None] + torch.arange(self.width)),) * 2
+        rows = torch.sin(samples[:, None] + torch.arange(self.width))  # (samples, width); the values do not matter
+        return rows, rows
 
     def objective(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
         """Return the mean squared error."""
@@ -79,14 +80,17 @@ def train(algorithm: str, width: int, points: int) -> None:
     settings = [f"algorithm={algorithm}", f"hardware={CASES[algorithm]}", f"hardware.num_workers={WORKERS}"]
     settings += ["algorithm.batch_size=1", "budget.epochs=1", f"budget.observations={points or 1}", "tracking=none"]
     setup = build_setup(composed([*settings, "target.loss=null", "algorithm.learning_rate=0.001"], as_hydra=True))
-    problem = Wide("float32", 0.01, 1, 0.01, target_loss=None, width=width)  # the numbers are default rates and a batch
+    problem = Wide(
+        "float32", learning_rate=0.01, minibatch_size=1, minibatch_learning_rate=0.01, target_loss=None, width=width
+    )
     setup, _ = check_setup(replace(setup, problem=problem))
     print("checked", flush=True)  # `peak_bytes` waits for this line
     if points:
         outcome = execute_setup(setup, describe_run(setup, {}, None), "", Progress(Console(file=io.StringIO())))
         failure = outcome.failure
     else:
-        failure = setup.machine.execute(Unobserved(**vars(make_program(setup))), lambda samples: None).failure
+        unobserved = Unobserved(**vars(make_program(setup)))  # the same fields, in the class without snapshots
+        failure = setup.machine.execute(unobserved, lambda samples: None).failure
     if failure is not None:
         raise failure
     if points and outcome.weights is not None:
@@ -96,7 +100,7 @@ def train(algorithm: str, width: int, points: int) -> None:
 
 def tree_bytes(pid: int) -> int:
     """Return the proportional set size of a process and its descendants."""
-    with suppress(OSError, IndexError):  # it has ended
+    with suppress(OSError, IndexError):  # the process has ended meanwhile
         process_bytes = int(Path(f"/proc/{pid}/smaps_rollup").read_text().partition("Pss:")[2].split()[0]) * 1024
         children: list[str] = []
         for path in Path(f"/proc/{pid}/task").glob("*/children"):
@@ -125,10 +129,10 @@ def main(millions: list[float]) -> None:
     figures = {}
     for size in millions:
         width = round((size * 1e6 / LAYERS) ** 0.5)
-        model_bytes = 4 * LAYERS * width * (width + 1)
+        model_bytes = 4 * LAYERS * width * (width + 1)  # weights and biases in float32
         for algorithm, hardware in CASES.items():
-            alone = peak_bytes(algorithm, width, 0)
-            beyond = {f"{n}_points": (peak_bytes(algorithm, width, n) - alone) / model_bytes for n in POINTS}
+            training_bytes = peak_bytes(algorithm, width, points=0)
+            beyond = {f"{n}_points": (peak_bytes(algorithm, width, n) - training_bytes) / model_bytes for n in POINTS}
             figures[f"{size:g}M {algorithm} {hardware}"] = {key: round(value, 2) for key, value in beyond.items()}
     print(json.dumps({"benchmark": "snapshot_memory", **figures}))
 

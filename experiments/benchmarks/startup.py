@@ -41,18 +41,13 @@ def main() -> None:
     """Print one JSON line."""
     with tempfile.TemporaryDirectory() as runs:
         smallest = ["experiment=smallest", "algorithm=sgd", f"runs_dir={runs}", "baseline=none"]
-        cases = {
-            "help_s": ["--help"],
-            "real_s": [*smallest, "hardware=cpu"],
-            "simulated_s": [*smallest, "hardware=sim_cpu"],
-        }
+        cases = {"help_s": ["--help"], "real_s": [*smallest, "hardware=cpu"]}
+        cases["simulated_s"] = [*smallest, "hardware=sim_cpu"]
         times: dict[str, list[float]] = {name: [] for name in cases}
-        for repeat in range(REPEATS + 1):
+        for _ in range(REPEATS + 1):  # the first round warms up
             for name, arguments in cases.items():
-                elapsed_s = seconds(arguments)
-                if repeat > 0:
-                    times[name].append(elapsed_s)
-    medians = {name: round(statistics.median(times_s), 3) for name, times_s in times.items()}
+                times[name].append(seconds(arguments))
+    medians = {name: round(statistics.median(times_s[1:]), 3) for name, times_s in times.items()}
     medians["python_start_delay_s"] = round(statistics.median(start_delay_s() for _ in range(5 * REPEATS)), 5)
     print(json.dumps({"benchmark": "startup", **medians}))
 

@@ -90,7 +90,8 @@ def step_ns(events_kept: int) -> float:
     """Return the nanoseconds in which a worker records that it got a batch. `events_kept` is 0 without a timeline."""
     with _open_place() as place:
         place._events_kept = events_kept
-        return _shortest_ns(lambda: place.dealt(1), lambda: place.steps.__delitem__(slice(None)))  # as `del steps[:]`
+        # `dealt` appends to `place.steps`. The second function empties that array, as `del place.steps[:]` would.
+        return _shortest_ns(lambda: place.dealt(1), lambda: place.steps.__delitem__(slice(None)))
 
 
 def collective_ns(events_kept: int) -> float:
@@ -103,7 +104,7 @@ def collective_ns(events_kept: int) -> float:
         meter.clear()
         meter.calls_left = events_kept  # the meter records this many more calls by name
 
-    if events_kept:  # only a run with a timeline describes the call, by its name and its bytes
+    if events_kept:  # 8 is the payload in bytes; only a run with a timeline also passes the call's name and bytes
         return _shortest_ns(lambda: meter.start(log, 8, (call.__name__, 8)), clear)
     return _shortest_ns(lambda: meter.start(log, 8), clear)
 
@@ -115,19 +116,17 @@ def _shortest_ns(call: Callable[[], object], clear: Callable[[], object]) -> flo
 
 def main() -> None:
     """Print one JSON line."""
-    training = program("all_reduce", [64], STEPS)
-    pairs = [(run_s(training, True), run_s(training, False)) for _ in range(PAIRS + 1)][1:]  # the first pair warms up
+    training = program("all_reduce", hidden_sizes=[64], steps=STEPS)
+    pairs = [(run_s(training, has_timeline=True), run_s(training, has_timeline=False)) for _ in range(PAIRS + 1)]
+    del pairs[0]  # the first pair warms up
     ratios = sorted(with_s / without_s for with_s, without_s in pairs)
-    costs_ns = {cost.__name__: cost(CALLS) - cost(0) for cost in (step_ns, collective_ns)}  # what a timeline adds
+    costs_ns = {"step_ns": step_ns(CALLS) - step_ns(0), "collective_ns": collective_ns(CALLS) - collective_ns(0)}
     fastest_ns = 1e9 * min(without_s for _, without_s in pairs) / STEPS
-    figures = {
-        "ratio": round(statistics.median(ratios), 4),
-        "ratio_min": round(ratios[0], 4),
-        "ratio_max": round(ratios[-1], 4),
-        **{name: round(cost_ns) for name, cost_ns in costs_ns.items()},
-        "us_per_step": round(fastest_ns / 1e3, 1),
-        "share_of_a_step": round(sum(costs_ns.values()) / fastest_ns, 5),
-    }
+    figures = {"ratio": round(statistics.median(ratios), 4)}
+    figures |= {"ratio_min": round(ratios[0], 4), "ratio_max": round(ratios[-1], 4)}
+    figures |= {name: round(cost_ns) for name, cost_ns in costs_ns.items()}  # what a timeline adds
+    figures["us_per_step"] = round(fastest_ns / 1e3, 1)
+    figures["share_of_a_step"] = round(sum(costs_ns.values()) / fastest_ns, 5)
     print(json.dumps({"benchmark": "timelines", "steps": STEPS, "pairs": PAIRS, "workers": WORKERS, **figures}))
 
 

@@ -73,9 +73,12 @@ def main(settings: list[str]) -> None:
         """Return the first of these times that is later than `after_s`."""
         return next(time_s for time_s in times_s if time_s > after_s)
 
-    check_s = statistics.median(later - earlier for earlier, later in pairwise(checks_s))
-    # A start lasts from the end of a job to the first loss of the next execution.
-    start_s = statistics.median(find_next(losses_s, find_next(executions_s, end_s)) - end_s for end_s in ends_s[:-1])
+    check_s = statistics.median(later - earlier for earlier, later in pairwise(checks_s))  # the check of one job
+    starts_s = []
+    for end_s in ends_s[:-1]:  # a start lasts from the end of a job to the first loss of the next execution
+        next_execution_s = find_next(executions_s, after_s=end_s)
+        starts_s.append(find_next(losses_s, after_s=next_execution_s) - end_s)
+    start_s = statistics.median(starts_s)
     whole_s = statistics.median(later - earlier for earlier, later in pairwise(ends_s))
     figures = {"start_s": round(check_s + start_s, 3), "whole_s": round(check_s + whole_s, 3)}
     print(json.dumps({"benchmark": "trials", "settings": settings, **figures}))
