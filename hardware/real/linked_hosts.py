@@ -119,14 +119,15 @@ class LinkedHosts(Hardware):
 
     @property
     def _crew(self) -> Crew:
+        """The workers of a run. They see this machine as a single socket with one NUMA node."""
         workers = self.workers_offered
-        cpus = [self._topology.list_cpus()] * workers
+        cpus = [self._topology.list_cpus()] * workers  # an unpinned worker may run on every CPU
         if self.pinning:
             cpus = [seat.cpus for seat in self._topology.seats(workers)]
         return Crew(
             cpus=cpus,
-            nodes=[0] * workers,
-            beneath=[(0,)],
+            nodes=[0] * workers,  # the socket of each worker
+            beneath=[(0,)],  # the NUMA nodes of each socket
             virtual=False,
             numa_nodes=[0],
             memory_policy="first_touch",
@@ -152,13 +153,14 @@ class LinkedHosts(Hardware):
 
 @dataclass(frozen=True, kw_only=True)
 class _HostsWithServers(LinkedHosts):
-    """The same hosts, where servers share the workers' hosts, round robin. Ranks after the servers get their own."""
+    """The same hosts, where the ranks `servers` share the workers' hosts, round robin."""
 
     servers: range
 
     @property
     @override
     def hosts(self) -> Sequence[int]:
-        num_workers = self.servers.start
-        server_hosts = [rank % num_workers for rank in self.servers]
-        return [*range(num_workers), *server_hosts, *range(num_workers, self.workers_offered - len(self.servers))]
+        worker_hosts = range(self.servers.start)  # the workers are the ranks before the servers
+        server_hosts = [rank % len(worker_hosts) for rank in self.servers]
+        num_hosts = self.workers_offered - len(self.servers)  # any ranks after the servers get hosts of their own too
+        return [*worker_hosts, *server_hosts, *range(len(worker_hosts), num_hosts)]

@@ -95,8 +95,8 @@ class RealMachine(Hardware):
 
         Slow cores do not count, and a container's CPU quota limits the number of cores.
         """
-        places = min(self.topology.num_places(self.pin_policy), self._quota)
-        return self.num_workers or max(int(places) // self.intra_op_threads, 1)
+        usable_cpus = min(self.topology.num_places(self.pin_policy), self._quota)
+        return self.num_workers or max(int(usable_cpus) // self.intra_op_threads, 1)
 
     @cached_property
     def _quota(self) -> float:  # how many CPUs a container lets this process use
@@ -108,15 +108,18 @@ class RealMachine(Hardware):
 
     @cached_property
     def topology(self) -> Topology:
-        """The cores in use. Outside Linux they are one node, since no worker could be kept on a virtual socket."""
+        """The cores in use: all fast ones, and as many slow ones as the workers need, in `num_nodes` sockets."""
         threads = self.intra_op_threads
-        num_places = self.num_workers * threads if self.num_workers else max(FEWEST_PLACES, threads)
-        machine = self._whole_topology.choose_cores(num_places, self.pin_policy)
-        return machine if self.num_nodes is None or not is_linux() else machine.with_sockets(self.num_nodes)
+        cpus_needed = self.num_workers * threads if self.num_workers else max(FEWEST_PLACES, threads)
+        machine = self._whole_topology.choose_cores(cpus_needed, self.pin_policy)
+        if self.num_nodes is None or not is_linux():  # only Linux can keep a worker on a socket
+            return machine
+        return machine.with_sockets(self.num_nodes)
 
     @override
     def check_there(self) -> None:
         rule = "must be auto or gloo on this machine, since shared memory needs Linux on x86-64"
+        # The default transport is shared memory exactly where that works, and gloo works everywhere.
         is_available = self.transport_in_effect in ("gloo", find_default_transport())
         require(is_available, "hardware.transport", rule, self.transport)
         if self._pins:
@@ -141,12 +144,9 @@ class RealMachine(Hardware):
         return self._crew.num_nodes
 
     def check_placement(self, setting: str) -> list[str]:
-        """Return a notice if the system does not let a setting place memory. With one NUMA node nothing is lost.
-
-        Raises:
-            UserError: instead of the notice, if `strict`.
-        """
-        reason = explain_placement_refusal(self._numa_nodes) if len(self._numa_nodes) > 1 else ""
+        """Return a notice if the system does not let a setting place memory, or raise a `UserError` if `strict`."""
+        has_several_nodes = len(self._numa_nodes) > 1  # with one NUMA node, nothing is lost without placement
+        reason = explain_placement_refusal(self._numa_nodes) if has_several_nodes else ""
         if not reason:
             return []
         return self._refuse_if_strict([f"{setting} cannot place memory on NUMA nodes, since {reason}"])
@@ -201,8 +201,7 @@ class RealMachine(Hardware):
             nodes = [sockets.index(seat.socket) for seat in self._seats]
             beneath = list(map(self.topology.nodes_beneath, sockets))  # the NUMA nodes of each socket
         else:  # every worker may run on every CPU, so the machine counts as one node
-            all_cpus = tuple(sorted({cpu for core in self.topology.cores for cpu in core.cpus}))
-            cpus = [all_cpus] * self.workers_offered
+            cpus = [self.topology.list_cpus()] * self.workers_offered
             nodes = [0] * self.workers_offered
             beneath = [tuple(self._numa_nodes)]
         return Crew(
@@ -219,37 +218,39 @@ class RealMachine(Hardware):
         )
 
     def _note_virtual_sockets(self) -> str:
+        """Return a notice if `num_nodes` exceeds the NUMA nodes, so that the sockets are virtual; otherwise ""."""
         if not self.topology.virtual:
             return ""
         cores = self.topology.num_cores
         sockets = self.num_nodes
         opening = f"hardware.num_nodes={sockets}: this machine has {_format_count(len(self._numa_nodes), 'NUMA node')}"
-        if cores >= len({core.socket for core in self.topology.cores}):
+        if cores >= self.topology.num_sockets:
             return f"{opening}; its {cores} cores are split into {sockets} virtual sockets"
         return f"{opening} and {_format_count(cores, 'core')}, which {sockets} virtual sockets share"
 
     def _note_slow_cores(self) -> list[str]:
         """Return a notice about fast and slow cores, unless all cores are alike or the run leaves fast ones unused."""
         whole = self._whole_topology
-        if not whole.spare_cpus:  # it has no slow cores
+        if not whole.spare_cpus:  # these are the hardware threads of slow cores
             return []
-        num_fast = whole.choose_cores(0).num_cores  # it always takes the fast cores, and slow ones only as needed
+        num_fast = whole.choose_cores(num_places=0).num_cores  # with no worker to seat, only fast cores are chosen
         num_slow = whole.num_cores - num_fast
         opening = f"this machine has {_format_count(num_fast, 'fast core')} and {_format_count(num_slow, 'slow one')}"
         if num_slow_used := self.topology.num_cores - num_fast:
             return [f"{opening}: the run needs {num_slow_used} of the slow ones, which lowers its speedup per worker"]
-        threads = self.intra_op_threads
-        if self.workers_offered < self.topology.num_places(self.pin_policy) // threads:
+        workers_on_fast_cores = self.topology.num_places(self.pin_policy) // self.intra_op_threads
+        if self.workers_offered < workers_on_fast_cores:
             return []
-        max_workers = whole.num_places(self.pin_policy) // threads
-        return [f"{opening}: the run takes the fast ones (hardware.num_workers={max_workers} takes all)"]
+        workers_on_all_cores = whole.num_places(self.pin_policy) // self.intra_op_threads
+        return [f"{opening}: the run takes the fast ones (hardware.num_workers={workers_on_all_cores} takes all)"]
 
     def _note_unpinned_workers(self) -> str:
+        """Return a notice if the settings about pinning have no effect; otherwise ""."""
         if not is_linux() and (self.pinning or self.num_nodes not in (None, 1)):
             return OFF_LINUX
         if self.pinning and not self._pins:
             return UNPINNED
-        if self.pinning or self.pin_policy == "spread":
+        if self.pinning or self.pin_policy == "spread":  # "spread" is the default, so the user has asked for nothing
             return ""
         return f"hardware.pin_policy={self.pin_policy} has no effect: hardware.pinning=false binds no worker to a core"
 
@@ -257,13 +258,13 @@ class RealMachine(Hardware):
         """Return a notice if the workers have more threads than the cores or the CPU quota allow; otherwise ""."""
         workers = self.workers_offered
         threads = self.intra_op_threads
-        places = self.topology.num_places(self.pin_policy)
-        if workers * threads <= min(places, self._quota):
+        num_cpus = self.topology.num_places(self.pin_policy)  # cores, or hardware threads with pin_policy=siblings
+        if workers * threads <= min(num_cpus, self._quota):
             return ""
         with_threads = f" with {threads} threads each" if threads > 1 else ""
         noun = "hardware thread" if self.pin_policy == "siblings" else "core"
         quota = f"a quota of {self._quota:.3g} CPU" + ("s" if self._quota != 1 else "")
-        capacity = _format_count(places, noun) if places <= self._quota else quota
+        capacity = _format_count(num_cpus, noun) if num_cpus <= self._quota else quota
         return f"{crowd(workers, num_servers)}{with_threads} share {capacity}"
 
     def _collect_facts(self) -> dict[str, Any]:

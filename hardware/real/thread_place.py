@@ -91,14 +91,13 @@ class ThreadPlace(HostPlace):
 
     def shared(self, name: str, tensor: torch.Tensor, node: int | None) -> torch.Tensor:
         """Return a tensor that all threads share, placed on `node` or by the policy, and initialised by rank 0."""
-        run = self._run
         crew = self._run.crew
         if self.rank == 0:
             common, policy = allocate(tensor.shape, tensor.dtype, crew.policy(node), crew.numa_nodes)
-            run.shared.append(PlacedTensor(name, common.copy_(tensor.detach()), crew.placed(node, policy)))
-        run.meet(self.rank, Arrived.to_share(name, tensor, node))
+            self._run.shared.append(PlacedTensor(name, common.copy_(tensor.detach()), crew.placed(node, policy)))
+        self._run.meet(self.rank, Arrived.to_share(name, tensor, node))  # a barrier, so that rank 0 has appended it
         self._num_shared += 1
-        return run.shared[self._num_shared - 1].tensor
+        return self._run.shared[self._num_shared - 1].tensor  # every worker's n-th call returns the n-th tensor
 
     @override
     def gather(self, source: Rows, target: Rows, rows: torch.Tensor, begin: int, end: int) -> None:
@@ -125,10 +124,10 @@ class ThreadPlace(HostPlace):
 
     @override
     def run_job(self, job: KernelJob) -> int:
-        with self.clock.paused():
+        with self.clock.paused():  # `stretches.train` puts only the time in compiled code back on the clock
             self._note_kernel(job.kernel, job.model, job.access)
-            if job.merge is not None:
-                self._run.may_lose.add(self.num_workers > 1 and self._run.holds(job.merge.model))  # as in `merge`
+            if job.merge is not None:  # compiled code merges without calling `merge`, so record the same here
+                self._run.may_lose.add(self.num_workers > 1 and self._run.holds(job.merge.model))
             self._is_in_job = True
             visits = self._run.stretches.train(self, job)
             self._is_in_job = False
@@ -136,7 +135,8 @@ class ThreadPlace(HostPlace):
 
     def merge(self, model: torch.Tensor, known: torch.Tensor, common: torch.Tensor, share: float) -> None:
         """Merge a replica into the common model. Workers that share the replica may lose updates, even with locks."""
-        self._run.may_lose.add(self.num_workers > 1 and self._run.holds(model))
+        is_replica_shared = self.num_workers > 1 and self._run.holds(model)
+        self._run.may_lose.add(is_replica_shared)  # a set of bools; if none is True, the run reports no lost updates
         begin_s = time.perf_counter()
         super().merge(model, known, common, share)
         self._record_computing_since(begin_s)
@@ -177,13 +177,14 @@ class ThreadPlace(HostPlace):
         self._join_pause()
 
     def _join_pause(self) -> None:
+        """Wait with a stopped clock if the runner has paused all workers for an evaluation; see `pauses.py`."""
         if self._run.flag.is_raised:
             with self.clock.stopped():
                 self._run.flag.wait(self._run.counters, self._leave_if_stopping)
 
     @override
     def dealt(self, num_samples: int) -> None:
-        if self._is_in_job:  # the chunk only goes into a queue
+        if self._is_in_job:  # `run_job` only queues this batch, and compiled code trains on it later
             return
         if self.straggler is not None:
             self.straggler.lag()
@@ -206,8 +207,9 @@ class ThreadPlace(HostPlace):
 
     def details(self) -> Details:
         """Return the events for the run's timeline."""
-        kernels = np.array(self.kernels).reshape(-1, 2)
-        return Details(self._events_kept, np.array(self.steps), kernels, {}, (), self.waits.names)
+        spans_s = np.array(self.kernels).reshape(-1, 2)  # (kernel calls, begin and end)
+        steps_s = np.array(self.steps)
+        return Details(self._events_kept, steps_s, spans_s, collectives={}, messages=(), waits=self.waits.names)
 
     def finish(self) -> None:
         """Wait for the background activities."""
@@ -226,8 +228,8 @@ class ThreadPlace(HostPlace):
 
     def _note_kernel(self, kernel: Kernel, model: Model, access: Access) -> None:
         """Record whether this call of a kernel may lose updates, and which tensors a new kernel uses."""
-        is_common = kernel.adds_beyond_model or self._run.holds(model)
-        self._run.may_lose.add(access.locking == "none" and self.num_workers > 1 and is_common)
+        writes_shared_memory = kernel.adds_beyond_model or self._run.holds(model)  # `holds` means "is shared"
+        self._run.may_lose.add(access.locking == "none" and self.num_workers > 1 and writes_shared_memory)
         if kernel is not self._kernel:
             self._kernel = kernel
             self._run.note(self.rank, kernel, model)

@@ -135,11 +135,7 @@ class Torchrun(Hardware):
         return f"{world.launcher} has started {_format_ranks(world.size)}: {refusal.replace(number[0], start)}"
 
     def check(self, num_servers: int = 0) -> list[str]:
-        """Refuse devices that do not exist; return notices about shared cores and a small /dev/shm.
-
-        Raises:
-            UserError: with the launcher's setting.
-        """
+        """Refuse devices that do not exist; return notices about shared cores and a small /dev/shm."""
         check_stragglers(self.stragglers, self.workers_offered)
         if _is_planned():  # only the run's own job sees its ranks
             return []

@@ -14,11 +14,7 @@ PATIENCE = timedelta(days=7)  # a worker waits while another one evaluates; if t
 
 
 class AsideGroup:
-    """A second gloo group of all workers, separate from the algorithm's. The constructor waits for all workers.
-
-    Args:
-        address: the address at which gloo listens.
-    """
+    """A second gloo group of all workers, separate from the algorithm's. The constructor waits for all workers."""
 
     def __init__(self, store: dist.Store, rank: int, size: int, address: str) -> None:
         options = GroupOptions(dist.PrefixStore("aside", store), rank, size, "aside", PATIENCE)

@@ -6,10 +6,10 @@ slice is over, and the worker stands still for milliseconds. Threads of the poli
 core but interrupt nobody. SCHED_IDLE would do as well, but such threads starve beside other programs. Since batch
 threads interrupt nobody, the worker yields to them wherever other ranks may be waiting for gloo.
 
-If other programs keep the core busy, a thread that may not interrupt them waits for milliseconds at every message. The
-threads then get the normal policy back. Both they and the worker get the shortest time slice, so that they run soon
-and spin briefly. They may run on other cores, and get as large a share of them as under torchrun.
-`experiments/benchmarks/overhead.py` measures both cases. Other systems than Linux have no such policies.
+If other programs keep the core busy ("crowded"), a batch thread waits for milliseconds at every message, since it may
+not interrupt them. Gloo's threads then get the normal policy back. They and the worker get the shortest time slice,
+so that they run soon and spin briefly, and they may move to other cores, of which they get as large a share as under
+torchrun. `experiments/benchmarks/overhead.py` measures both cases. Other systems than Linux have no such policies.
 """
 
 import os
@@ -47,9 +47,9 @@ def keep_quiet(everywhere: set[int], shared: bool = False, num_peers: int = 0) -
     if shared:
         _apply_policy(os.SCHED_BATCH, cpus, gives_way=False)
         return
-    arguments = cpus, everywhere, threading.current_thread(), num_peers
-    # the worker stays pinned until a longer check confirms that its core is crowded
+    # This short check decides only for gloo's threads. The worker itself stays pinned until `_keep_adapting` agrees.
     _choose_policy(_is_crowded_now(), cpus, everywhere)
+    arguments = cpus, everywhere, threading.current_thread(), num_peers
     threading.Thread(target=_keep_adapting, args=arguments, name="twinclock_gloo", daemon=True).start()
 
 
@@ -77,7 +77,8 @@ def release() -> None:
 def arrange_new() -> None:
     """Give the current policy to the threads of a group that was created between `keep_quiet` and `release`."""
     if _arranged is not None and not _released.is_set():
-        place(*_arranged)
+        policy, cpus = _arranged
+        place(policy, cpus)
 
 
 def place(policy: int, cpus: set[int]) -> int:
@@ -87,7 +88,7 @@ def place(policy: int, cpus: set[int]) -> int:
         try:
             if (task / "comm").read_text().strip() in NAMES:
                 os.sched_setscheduler(int(task.name), policy, os.sched_param(0))
-                scheduling.hurry(int(task.name), policy == os.SCHED_OTHER)
+                scheduling.hurry(int(task.name), is_urgent=policy == os.SCHED_OTHER)  # urgent: the shortest time slice
                 os.sched_setaffinity(int(task.name), cpus)
                 num_threads += 1
         except OSError:  # the thread has ended, or this system does not allow it
@@ -117,20 +118,22 @@ def _is_crowded_now() -> bool:
     before_s = time.process_time()
     while (passed_s := time.perf_counter() - begin_s) < FIRST_LOOK_S:
         pass
-    return are_others_busy(passed_s, passed_s, time.process_time() - before_s)
+    all_s = passed_s  # while this thread spins, its core is never idle
+    return are_others_busy(passed_s, all_s, time.process_time() - before_s)
 
 
 def _keep_adapting(cpus: set[int], everywhere: set[int], worker: threading.Thread, num_peers: int) -> None:
+    """Check regularly whether other programs crowd the worker's `cpus`, and adapt gloo's threads and the worker."""
     before = time.perf_counter(), busy_s(cpus), time.process_time()  # wall time, all programs' CPU time, and our own
     while not _released.wait(LOOK_EVERY_S) and worker.is_alive():
         now = time.perf_counter(), busy_s(cpus), time.process_time()
         passed_s, all_s, own_s = (after - earlier for after, earlier in zip(now, before, strict=True))
         before = now
-        if _has_paused.is_set():
+        if _has_paused.is_set():  # the run's own evaluation has used the cores, and would pass for another program
             _has_paused.clear()
             continue
-        # Each peer on the same CPUs is taken to use as much of them as this worker.
-        is_crowded = are_others_busy(passed_s * len(cpus), all_s, own_s * (1 + num_peers))
+        run_s = own_s * (1 + num_peers)  # each peer on the same CPUs is taken to use as much of them as this worker
+        is_crowded = are_others_busy(passed_s * len(cpus), all_s, run_s)
         _choose_policy(is_crowded, cpus, everywhere)
         with suppress(OSError):  # the worker has ended
             os.sched_setaffinity(worker.native_id or 0, everywhere if is_crowded else cpus)
@@ -140,9 +143,10 @@ def _keep_adapting(cpus: set[int], everywhere: set[int], worker: threading.Threa
 def _choose_policy(is_crowded: bool, cpus: set[int], everywhere: set[int]) -> None:
     """Set the policy and the CPUs of gloo's threads, depending on whether other programs crowd the worker's core."""
     if is_crowded:
-        scheduling.claim_own_share()
-    policy, allowed = (os.SCHED_OTHER, everywhere) if is_crowded else (os.SCHED_BATCH, cpus)
-    _apply_policy(policy, allowed, gives_way=not is_crowded)
+        scheduling.claim_own_share()  # starts a new session, since Linux divides a core's time among sessions
+        _apply_policy(os.SCHED_OTHER, everywhere, gives_way=False)
+    else:
+        _apply_policy(os.SCHED_BATCH, cpus, gives_way=True)
 
 
 def _apply_policy(policy: int, cpus: set[int], gives_way: bool) -> None:

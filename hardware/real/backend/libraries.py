@@ -40,7 +40,6 @@ class Library:
     """One of torch's backends for one group.
 
     Attributes:
-        backend: the backend.
         kind: torch's name of its type.
         group: a plain process group around the backend, for the calls that backends do not offer to Python.
     """
@@ -80,9 +79,9 @@ class Gloo(Library):
 def request_early_connections() -> None:
     """Let NCCL connect all its algorithms when it creates a communicator, unless the user has chosen otherwise.
 
-    From 2.22 on, NCCL connects its rings, trees and NVLS each at their first use (`runtimeConn` in src/init.cc and
-    src/enqueue.cc). A gradient may take another algorithm than the one element of `Nccl.connect`, and would then
-    connect it on the clock. The environment overrides NCCL's files of settings (src/misc/param.cc), so they are read.
+    From 2.22 on, NCCL connects each algorithm (rings, trees, NVLS) at its first use (`runtimeConn` in src/init.cc and
+    src/enqueue.cc). `Nccl.connect` reduces one element, but a large gradient may take another algorithm, which would
+    then connect on the clock. Our variable would override NCCL's files (src/misc/param.cc), so look there first.
     """
     for file in (os.environ.get("NCCL_CONF_FILE") or os.path.expanduser("~/.nccl.conf"), "/etc/nccl.conf"):
         with suppress(OSError):
@@ -142,6 +141,7 @@ class Nccl(Library):
         if peers:  # one batch sends to every peer, and receives from it
             finish(self.batch([(receives, make_element(), peer) for peer in peers for receives in (False, True)]))
         for peer in peers:
-            if abs(peer - self._rank) in (1, self._size - 1):  # a neighbor; the first and the last rank are neighbors
-                for receives in (peer < self._rank, peer > self._rank):  # the lower rank sends first, and then receives
-                    finish(self.message(receives, make_element(), peer))
+            is_neighbor = abs(peer - self._rank) in (1, self._size - 1)  # the first and the last rank are neighbors too
+            if is_neighbor:  # the lower rank sends first, and then the higher one
+                finish(self.message(receives=peer < self._rank, tensor=make_element(), peer=peer))
+                finish(self.message(receives=peer > self._rank, tensor=make_element(), peer=peer))

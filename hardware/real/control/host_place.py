@@ -17,6 +17,7 @@ from harness.core.measuring.measures import Measures
 POLL_S = 5e-5  # the shortest sleep of a rank that waits for the others
 POLL_FRAC = 0.002  # a sleep lasts this fraction of the wait so far, since the counters may be on another host
 NO_SETUP = -1  # the value of the counter "setup_ns" if all time stays on the clock
+_NO_PROPOSAL = 0  # its value until a rank has proposed a length
 
 
 class HostPlace(Place):
@@ -32,11 +33,12 @@ class HostPlace(Place):
     @override
     def start_clock(self, num_ranks: int, patience_s: float) -> float | None:
         came_s = time.perf_counter()
+        # Only the first `num_ranks` ranks are waited for. `add` returns the previous value, so adding 0 only reads it.
         is_last = self.rank < num_ranks and self.add("ready", 1) == num_ranks - 1
-        while not (is_last or self.add("setup_ns", 0) or time.perf_counter() > came_s + patience_s):  # adding 0 reads
+        while not is_last and self.add("setup_ns", 0) == _NO_PROPOSAL and time.perf_counter() <= came_s + patience_s:
             time.sleep(max(POLL_S, POLL_FRAC * (time.perf_counter() - came_s)))
         elapsed_ns = round(1e9 * (time.perf_counter() - self.clock.start_s))
-        setup_s = self._agree_on_setup(max(1, elapsed_ns))  # 0 would mean that no rank has proposed yet
+        setup_s = self._agree_on_setup(max(1, elapsed_ns))  # at least 1, since 0 is `_NO_PROPOSAL`
         if setup_s is not None:
             self._forget_work()
         return setup_s
@@ -47,8 +49,8 @@ class HostPlace(Place):
 
     def _agree_on_setup(self, proposed_ns: int) -> float | None:
         """Propose a set-up time. Take the first proposal of any rank off this clock, and return it in seconds."""
-        setup_ns = self.swap("setup_ns", 0, proposed_ns)
-        self.clock.leave_out_setup(max(0, setup_ns) / 1e9)
+        setup_ns = self.swap("setup_ns", _NO_PROPOSAL, proposed_ns)  # compare-and-swap; returns the winning proposal
+        self.clock.leave_out_setup(max(0, setup_ns) / 1e9)  # 0 seconds for `NO_SETUP`
         return None if setup_ns == NO_SETUP else setup_ns / 1e9
 
     def _forget_work(self) -> None:

@@ -74,11 +74,7 @@ class LocalLocks:
         return self._locks.setdefault(name, threading.Lock()).acquire(blocking=False)
 
     def acquire(self, name: str, who: str) -> None:
-        """Wait for the lock, and take it.
-
-        Raises:
-            WorkerFailed: if the wait exceeds the timeout.
-        """
+        """Wait for the lock, and take it. Raise `WorkerFailed` if the wait exceeds the timeout."""
         deadline_s = time.perf_counter() + self._timeout_s
         while not self._locks[name].acquire(timeout=LOOK_S):
             self._look()

@@ -20,6 +20,7 @@ LOOK_S = 0.25  # seconds between two calls of the monitor
 WAIT_S = 0.005  # seconds between two checks whether the workers have stopped
 SLEEP_S = 0.001  # seconds between a paused worker's checks whether it may continue
 PATIENCE_S = 0.1  # the shortest wait for the other workers once one worker has stopped
+_IS_RAISED, _STOPPED_S, _PROBES_FROM = range(3)  # the positions of the values in a `PauseFlag`'s memory
 
 
 class PauseFlag:
@@ -27,7 +28,7 @@ class PauseFlag:
 
     def __init__(self, segment: Segment | None = None) -> None:
         self._segment = segment or Segment(24)  # three float64
-        self._values = memoryview(self._segment.map()).cast("d")  # `is_raised`, `stopped_s` and `probes_from`
+        self._values = memoryview(self._segment.map()).cast("d")
 
     def __reduce__(self) -> tuple:
         return type(self), (self._segment,)
@@ -35,36 +36,32 @@ class PauseFlag:
     @property
     def is_raised(self) -> bool:
         """Whether workers should stop."""
-        return bool(self._values[0])
+        return bool(self._values[_IS_RAISED])
 
     @property
     def probes_from(self) -> float:
         """The sample count from which probes (extra evaluations that locate the target's crossing) are still needed."""
-        return self._values[2]
+        return self._values[_PROBES_FROM]
 
     @probes_from.setter  # the runner copies `Monitor.probes_from` here at the end of each pause
     def probes_from(self, samples: float) -> None:
-        self._values[2] = samples
+        self._values[_PROBES_FROM] = samples
 
     def stopped_s(self) -> float:
         """Return the seconds for which the run's clock stood still in all pauses that have ended."""
-        return self._values[1]
+        return self._values[_STOPPED_S]
 
     def raise_(self) -> None:
         """Ask the workers to stop."""
-        self._values[0] = 1.0
+        self._values[_IS_RAISED] = 1.0
 
     def lower(self, stopped_s: float) -> None:
         """Let the workers continue, after a pause of `stopped_s` seconds."""
-        self._values[1] += stopped_s
-        self._values[0] = 0.0
+        self._values[_STOPPED_S] += stopped_s
+        self._values[_IS_RAISED] = 0.0
 
     def wait(self, counters: Counters, look: Callable[[], None]) -> None:
-        """Count this worker as paused, and sleep until the flag is lowered.
-
-        Args:
-            look: called regularly; may raise to end the wait.
-        """
+        """Count this worker as paused, and sleep until the flag is lowered, or a regular call of `look` raises."""
         counters.add("paused", 1)
         while self.is_raised:
             look()
@@ -79,8 +76,9 @@ class Pauses:
     """The runner's side of all pauses of a run.
 
     Args:
+        monitor: decides when a pause is due, and evaluates the workers' snapshots in it.
         timeout_s: the time after which a rank that is blocked during a pause would fail.
-        has_more: returns whether there are snapshots that the monitor has not been given; by default always False.
+        has_more: returns whether there are snapshots that the monitor has not been given.
         hand_over: gives these snapshots to the monitor; called in a pause.
 
     Attributes:
@@ -94,7 +92,7 @@ class Pauses:
         monitor: Monitor,
         num_workers: int,
         timeout_s: float,
-        has_more: Callable[[], bool] = bool,
+        has_more: Callable[[], bool] = lambda: False,
         hand_over: Callable[[], None] = lambda: None,
     ) -> None:
         self._has_more = has_more
@@ -114,7 +112,8 @@ class Pauses:
         """Begin, continue or end a pause that the monitor wants; return the seconds until the next call."""
         now_s = time.perf_counter()
         if not self._flag.is_raised:
-            if not (self._monitor.wants_pause() or (self._monitor.is_due() and self._has_more())):
+            needs_pause = self._monitor.wants_pause() or (self._monitor.is_due() and self._has_more())
+            if not needs_pause:
                 return LOOK_S
             self._before = self._counters.value("paused")
             self._stopped = 0
@@ -122,9 +121,11 @@ class Pauses:
             self._flag.raise_()
 
         # Evaluate once all workers have stopped, or once some have and the deadline for the others has passed.
-        if (stopped := self._counters.value("paused") - self._before) > self._stopped:
-            if not self._stopped:  # the wait for the first worker shows how long steps are
-                self._deadline_s = now_s + min(PATIENCE_S + 2 * (now_s - self._raised_s), self._timeout_s / 4)
+        stopped = self._counters.value("paused") - self._before  # the counter only grows, over all pauses
+        if stopped > self._stopped:
+            if not self._stopped:
+                first_wait_s = now_s - self._raised_s  # this shows how long a step is; the others get twice as long
+                self._deadline_s = now_s + min(PATIENCE_S + 2 * first_wait_s, self._timeout_s / 4)
             self._stopped = stopped
             self._last_stop_s = now_s
         if not stopped or (stopped < self._num_workers and now_s < self._deadline_s):
@@ -151,9 +152,10 @@ class Pauses:
         finally:
             timer.cancel()
             timer.join()
-            self.spans.append((self._last_stop_s, time.perf_counter()))
+            end_s = time.perf_counter()
+            self.spans.append((self._last_stop_s, end_s))
             self._flag.probes_from = self._monitor.probes_from
-            self._flag.lower(self.spans[-1][1] - self._last_stop_s)
+            self._flag.lower(end_s - self._last_stop_s)
         if is_late.is_set():
             limit = f"hardware.timeout_s={self._timeout_s:g}"
             fix = "raise it, or set evaluate_on=workers"

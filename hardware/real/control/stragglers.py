@@ -16,11 +16,7 @@ def check_stragglers(stragglers: Mapping[int, float], num_ranks: int) -> None:
 
 
 class Straggler:
-    """Makes the creating thread `factor` times as slow, by sleeping in proportion to its CPU time.
-
-    Args:
-        spend: sleeps for some seconds, which the run counts as computing.
-    """
+    """Makes the creating thread `factor` times as slow. It sleeps by `spend`, which the run counts as computing."""
 
     def __init__(self, factor: float, clock: HostClock, spend: Callable[[float], None]) -> None:
         self._factor = factor

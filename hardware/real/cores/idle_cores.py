@@ -32,8 +32,7 @@ def put_idle_cores_first(topology: Topology) -> Topology:
 def find_idle_seat(topology: Topology, num_threads: int, policy: str, keeps_node: bool) -> Seat:
     """Return the first seat (a worker's hardware threads) whose cores are idle, or the first seat if none is idle.
 
-    Args:
-        keeps_node: whether the worker has to stay on the NUMA nodes of the first socket.
+    With `keeps_node`, the worker has to stay on the NUMA nodes of the first socket.
     """
     seats = topology.seats(max(1, topology.num_places(policy) // num_threads), num_threads, policy)
     busy = find_busy_cpus(GLANCE_S)

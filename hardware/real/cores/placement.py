@@ -24,7 +24,7 @@ import torch
 from harness.environment.system import is_linux
 from harness.kernels.pages import HUGE_BYTES
 
-MBIND = {"x86_64": 237, "aarch64": 235}
+MBIND = {"x86_64": 237, "aarch64": 235}  # the number of each system call, by architecture
 MOVE_PAGES = {"x86_64": 279, "aarch64": 239}
 MPOL_BIND = 2
 MPOL_INTERLEAVE = 3
@@ -36,7 +36,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 def allocate(shape: Sequence[int], dtype: torch.dtype, policy: str, nodes: Sequence[int]) -> tuple[torch.Tensor, str]:
     """Allocate a tensor in untouched anonymous memory. Return it with the result of `apply_policy`."""
     size_bytes = max(prod(shape) * dtype.itemsize, 1)
-    # a tensor has too few huge pages to interleave them evenly
+    # Use huge pages (2 MiB) from 64 KiB on, except to interleave: a tensor has too few of them to be spread evenly.
     is_huge = size_bytes >= HUGE_BYTES // 32 and policy != "interleave"
     if is_huge:
         size_bytes = ceil(size_bytes / HUGE_BYTES) * HUGE_BYTES
@@ -75,13 +75,13 @@ def apply_policy(tensor: torch.Tensor, policy: str, nodes: Sequence[int]) -> str
     if policy != "interleave":
         mode = MPOL_BIND
         nodes = [int(node) for node in policy.removeprefix("bind:").split(",")]
-    mask = np.zeros(MASK_BITS // 64, dtype=np.uint64)
+    mask = np.zeros(MASK_BITS // 64, dtype=np.uint64)  # one bit for each node
     for node in nodes:
-        mask[node // 64] |= np.uint64(1 << node % 64)
+        mask[node // 64] |= np.uint64(1 << (node % 64))
     length = ceil(tensor.nbytes / mmap.PAGESIZE) * mmap.PAGESIZE
-    # The kernel reads one bit less of the node mask than the given length (mbind(2), BUGS).
-    arguments = (tensor.data_ptr(), length, mode, mask.ctypes.data, MASK_BITS + 1, 0)
-    return _call_kernel(number, *arguments) or policy
+    # This is mbind(addr, len, mode, nodemask, maxnode, flags). It reads only maxnode - 1 bits (mbind(2), BUGS).
+    refusal = _call_kernel(number, tensor.data_ptr(), length, mode, mask.ctypes.data, MASK_BITS + 1, 0)
+    return refusal or policy
 
 
 def explain_placement_refusal(nodes: Sequence[int]) -> str:
@@ -103,21 +103,24 @@ def prove(tensor: torch.Tensor) -> dict[str, int] | str:
     number = MOVE_PAGES.get(_name_architecture())
     if number is None:
         return f"unproved: move_pages is not known on {_name_architecture()}"
-    first = tensor.data_ptr() // mmap.PAGESIZE * mmap.PAGESIZE
-    pages = np.arange(first, tensor.data_ptr() + tensor.nbytes, mmap.PAGESIZE, dtype=np.uint64)
-    status = np.full(len(pages), -1, dtype=np.int32)
+    first_page = tensor.data_ptr() // mmap.PAGESIZE * mmap.PAGESIZE
+    pages = np.arange(first_page, tensor.data_ptr() + tensor.nbytes, mmap.PAGESIZE, dtype=np.uint64)  # their addresses
+    status = np.full(len(pages), -1, dtype=np.int32)  # receives each page's node, or a negative number if it has none
+    # This is move_pages(pid, count, pages, nodes, status, flags). Without target nodes it only reports, and moves none.
     refusal = _call_kernel(number, 0, len(pages), pages.ctypes.data, None, status.ctypes.data, 0)
     if refusal:
         return refusal
-    return {str(node) if node >= 0 else "untouched": count for node, count in sorted(Counter(status.tolist()).items())}
+    pages_by_node = sorted(Counter(status.tolist()).items())
+    return {str(node) if node >= 0 else "untouched": count for node, count in pages_by_node}
 
 
 def _name_architecture() -> str:
-    """Return what decides the numbers of system calls. On other systems, Linux's numbers would mean other calls."""
+    """Return the key into `MBIND` and `MOVE_PAGES`. Outside Linux it matches none, since the numbers are Linux's."""
     return platform.machine() if is_linux() else "other systems than Linux"
 
 
 def _call_kernel(number: int, *arguments: int | None) -> str:
+    """Make the system call with this number. Return "" if it succeeds, and otherwise "unproved: <reason>"."""
     words = (ctypes.c_void_p(argument) for argument in arguments)
     if _libc.syscall(ctypes.c_long(number), *words) == 0:
         return ""

@@ -13,11 +13,7 @@ from hardware.memory_file import memory_file
 
 
 class Segment:
-    """Memory without a name, shared with the worker processes it is sent to.
-
-    Args:
-        size_bytes: the initial size, filled with zeros.
-    """
+    """Memory without a name, shared with the worker processes it is sent to. It begins as `size_bytes` zeros."""
 
     def __init__(self, size_bytes: int = 0) -> None:
         self.fd = -1  # `__del__` needs this attribute even if the next line fails

@@ -60,9 +60,8 @@ def check_level(level: str | None, cpuinfo: Path = Path("/proc/cpuinfo")) -> Non
         return
     require_linux(f"hardware.simd={level}", "use hardware.simd=null")
     levels = supported(cpuinfo)
-    require(
-        level in levels, "hardware.simd", f"must be null or a level that this processor has: {', '.join(levels)}", level
-    )
+    rule = f"must be null or a level that this processor has: {', '.join(levels)}"
+    require(level in levels, "hardware.simd", rule, level)
 
 
 def environment(level: str | None) -> dict[str, str]:

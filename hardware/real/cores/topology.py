@@ -16,7 +16,8 @@ from harness.environment.core_speeds import SYSFS, find_slow_cpus
 from harness.environment.system import allowed_cpus, parse_cpu_list
 from harness.errors import UserError
 
-FEWEST_PLACES = 2  # see `num_places`; a single fast core is too few for a parallel run, and for a calibration
+# A "place" is room for one thread of a worker: a core, or a hardware thread with the policy "siblings".
+FEWEST_PLACES = 2  # a single fast core is too few for a parallel run, and for a calibration
 
 
 @dataclass(frozen=True)
@@ -40,12 +41,7 @@ class Core:
 
 @dataclass(frozen=True)
 class Seat:
-    """The hardware threads of one worker.
-
-    Args:
-        cpus: the hardware threads, ascending.
-        socket: their socket.
-    """
+    """The hardware threads of one worker, ascending, and their socket."""
 
     cpus: tuple[int, ...]
     socket: int
@@ -88,7 +84,7 @@ class Topology:
         return tuple(sorted({cpu for core in self.cores for cpu in core.cpus}))
 
     def count_real_sockets(self) -> int:
-        """Return the number of processors. One processor with several NUMA nodes counts as two, as in `numa2`."""
+        """Return the number of processors, but at least 2 with several NUMA nodes, as hardware=numa2 uses them."""
         packages = {core.node if core.package is None else core.package for core in self.cores}
         nodes = {core.node for core in self.cores}
         return max(len(packages), min(len(nodes), 2))
@@ -118,27 +114,27 @@ class Topology:
         are divided among the sockets; with too few nodes, the cores are split into virtual sockets. With fewer cores
         than sockets, several sockets have the same core.
         """
-        if num_sockets <= self.num_sockets:
-            packages = [core.socket if core.package is None else core.package for core in self.cores]
-            sockets = list(map(sorted(set(packages)).index, packages))  # each core's package, renumbered from 0
-            if len(set(packages)) < num_sockets:  # too few processors: divide the nodes among the sockets
-                sockets = [core.socket * num_sockets // self.num_sockets for core in self.cores]
-            used = [replace(core, socket=at) for core, at in zip(self.cores, sockets, strict=True) if at < num_sockets]
-            return replace(self, cores=tuple(sorted(used, key=lambda core: (core.socket, core.cpus))))
-        count = max(len(self.cores), num_sockets)  # too few nodes: divide the cores evenly among virtual sockets
-        cores = tuple(replace(self.cores[i % len(self.cores)], socket=i * num_sockets // count) for i in range(count))
-        return Topology(cores, virtual=True)
+        if num_sockets > self.num_sockets:  # too few nodes: divide the cores evenly among virtual sockets
+            total = max(len(self.cores), num_sockets)
+            repeated = [self.cores[index % len(self.cores)] for index in range(total)]  # a core repeats if too few
+            cores = tuple(replace(core, socket=index * num_sockets // total) for index, core in enumerate(repeated))
+            return Topology(cores, virtual=True)
+        package_by_core = [core.socket if core.package is None else core.package for core in self.cores]
+        packages = sorted(set(package_by_core))
+        if len(packages) >= num_sockets:  # each processor becomes a socket, and those beyond `num_sockets` stay unused
+            sockets = [packages.index(package) for package in package_by_core]
+        else:  # too few processors: divide the nodes, which are the sockets so far, among the new sockets
+            sockets = [core.socket * num_sockets // self.num_sockets for core in self.cores]
+        renumbered = [replace(core, socket=socket) for core, socket in zip(self.cores, sockets, strict=True)]
+        used = [core for core in renumbered if core.socket < num_sockets]
+        return replace(self, cores=tuple(sorted(used, key=lambda core: (core.socket, core.cpus))))
 
     def num_places(self, policy: str) -> int:
         """Return the number of cores, or of hardware threads for the policy "siblings": each seats one worker."""
         return len(self.list_cpus()) if policy == "siblings" else self.num_cores
 
     def check_policy(self, policy: str) -> None:
-        """Refuse "siblings" if no core has two hardware threads.
-
-        Raises:
-            UserError: with the simulated hardware to use instead.
-        """
+        """Refuse "siblings", with a `UserError`, if no core has two hardware threads."""
         if policy == "siblings" and all(len(core.cpus) == 1 for core in self.cores):
             raise UserError(
                 "hardware.pin_policy=siblings needs cores with two hardware threads, and those that this process may "
@@ -164,16 +160,17 @@ class Topology:
         if self.spare_cpus:
             return self.choose_cores(num_workers * cpus_per_worker, policy).seats(num_workers, cpus_per_worker, policy)
 
-        # List each socket's seats, and take the first of all. A lower layer always comes first (see `_deal_threads`).
+        # List each socket's seats, sort them all, and take the first. They sort by "layer" (see `_deal_threads`), so
+        # that free hardware threads come before reused ones. Within a layer, "spread" alternates between the sockets.
         ranked = []
         for socket in sorted({core.socket for core in self.cores}):
             cores = [core.cpus for core in self.cores if core.socket == socket]
             taken: Counter[tuple[int, int]] = Counter()  # the number of this socket's seats so far, by layer
             for layer, cpus in islice(_deal_threads(cores, cpus_per_worker, policy == "siblings"), num_workers):
-                order = (taken[layer], socket) if policy == "spread" else (socket, taken[layer])  # within the layer
+                sort_key = (layer, taken[layer], socket) if policy == "spread" else (layer, socket, taken[layer])
                 taken[layer] += 1
-                ranked.append((layer, order, Seat(cpus, socket)))
-        return [seat for _, _, seat in sorted(ranked, key=lambda entry: entry[:2])[:num_workers]]
+                ranked.append((sort_key, Seat(cpus, socket)))
+        return [seat for _, seat in sorted(ranked, key=lambda entry: entry[0])[:num_workers]]
 
     def nodes_beneath(self, socket: int) -> tuple[int, ...]:
         """Return the NUMA nodes of a socket's cores, ascending."""
@@ -231,18 +228,20 @@ def _deal_threads(
 
     Args:
         cores: the hardware threads of each core.
-        cpus_per_worker: the number of hardware threads per worker.
         siblings: whether the threads of one core follow each other, beginning with the core that has the most.
 
     Yields:
-        the worker's "layer", which is a sort key, and its hardware threads. The layer is that of its last thread: how
-        often all threads have been assigned already, and the thread's index in its core (0 with `siblings`).
+        the worker's "layer" and its hardware threads. The layer is (passes, depth) of its last thread: how often all
+        threads have been assigned already, and the thread's index in its core (always 0 with `siblings`).
     """
-    # A thread is a pair: its index in its core, and the core's index. A plain sort puts all first threads first.
-    threads = [(depth, place) for place, cpus in enumerate(cores) for depth in range(len(cpus))]
-    threads.sort(key=(lambda thread: -len(cores[thread[1]])) if siblings else None)
+    # List each hardware thread as (depth, cpu), in the order in which workers get them.
+    if siblings:
+        threads = [(0, cpu) for cpus in sorted(cores, key=len, reverse=True) for cpu in cpus]
+    else:  # the first threads of all cores come before their second threads
+        threads = sorted((thread for cpus in cores for thread in enumerate(cpus)), key=lambda thread: thread[0])
     for first in count(0, cpus_per_worker):
-        rounds, last = divmod(first + cpus_per_worker - 1, len(threads))
-        sort_key = rounds, 0 if siblings else threads[last][0]
-        assigned = (threads[position % len(threads)] for position in range(first, first + cpus_per_worker))
-        yield sort_key, tuple(sorted({cores[place][depth] for depth, place in assigned}))
+        positions = range(first, first + cpus_per_worker)
+        assigned = [threads[position % len(threads)] for position in positions]
+        passes = positions[-1] // len(threads)
+        depth, _ = assigned[-1]
+        yield (passes, depth), tuple(sorted({cpu for _, cpu in assigned}))

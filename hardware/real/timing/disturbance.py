@@ -61,16 +61,20 @@ class CoreWatch:
             return None
         _, start_times = self._start
         host, end_times = end
-        return CoreUsage(host, self._cpus, *(now - then for now, then in zip(end_times, start_times, strict=True)))
+        differences_s = [now - then for now, then in zip(end_times, start_times, strict=True)]
+        wall_s, delay_s, busy_s, own_s, runner_s = differences_s
+        return CoreUsage(host, self._cpus, wall_s, delay_s, busy_s, own_s, runner_s)
 
     def _read(self) -> tuple[str, tuple[float, ...]] | None:
-        """Return the host's id, and the present readings of the times in `CoreUsage`, from `wall_s` to `runner_s`."""
+        """Return the host's id and the readings of five running clocks, whose differences make up a `CoreUsage`."""
         try:
             host = (PROC / "sys/kernel/random/boot_id").read_text()
-            delay_s = 1e-9 * int((PROC / "thread-self/schedstat").read_text().split()[1])
+            delay_s = 1e-9 * int((PROC / "thread-self/schedstat").read_text().split()[1])  # field 1: run-queue delay
             unused_s = _read_unused_s(self._cpus)
-            now_s = time.perf_counter()
-            return host, (now_s, delay_s, len(self._cpus) * now_s - unused_s, *self._read_cpu_times())
+            wall_s = time.perf_counter()
+            busy_s = len(self._cpus) * wall_s - unused_s  # a CPU is busy whenever it is not unused
+            own_s, runner_s = self._read_cpu_times()
+            return host, (wall_s, delay_s, busy_s, own_s, runner_s)
         except (OSError, LookupError):
             return None
 
@@ -86,8 +90,8 @@ class CoreWatch:
 
 
 def _read_cpu_s(pid: int) -> float:
-    # Python lacks clock_getcpuclockid(3); this is how Linux numbers the CPU clock of a process.
-    return time.clock_gettime(~pid << 3 | 2)
+    # Python lacks clock_getcpuclockid(3). Linux encodes a process's CPU clock as ~pid, with type 2 in the low 3 bits.
+    return time.clock_gettime((~pid << 3) | 2)
 
 
 def disturbance(usages: Sequence[CoreUsage | None]) -> dict[str, float]:
@@ -98,8 +102,10 @@ def disturbance(usages: Sequence[CoreUsage | None]) -> dict[str, float]:
 
 
 def _compute_lost_frac(usage: CoreUsage, usages: Sequence[CoreUsage]) -> float:
-    own_s = sum(other.own_s for other in usages if other.host == usage.host and other.cpus & usage.cpus)
-    foreign_s = usage.busy_s - own_s - usage.runner_s - TICK_S * len(usage.cpus)  # each CPU's count may be a tick off
+    """Return the fraction of a worker's time that other programs took: its delay, but at most their CPU time."""
+    on_same_cpus = [other for other in usages if other.host == usage.host and other.cpus & usage.cpus]  # with itself
+    workers_s = sum(other.own_s for other in on_same_cpus)
+    foreign_s = usage.busy_s - workers_s - usage.runner_s - TICK_S * len(usage.cpus)  # each CPU may be a tick off
     return max(0.0, min(usage.delay_s, foreign_s, usage.wall_s)) / usage.wall_s
 
 

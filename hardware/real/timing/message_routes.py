@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 
 UNKNOWN = -1  # the side of a message whose sender is not known yet
-TAGS = 64  # tags that differ by a multiple of this share a route, so that a tag for each step takes no memory
+TAGS = 64  # a route has its tag modulo this, so that a program with a new tag in each step has few routes to store
 
 Side = tuple[bool, Any, int, int, int]  # whether the rank sends, and the route: group, tag, source and target
 
@@ -31,12 +31,12 @@ class MessageRoutes:
 
 
 class RouteLog:
-    """Numbers one rank's messages. It has a row for each row of their `Log`."""
+    """Numbers one rank's messages. Its rows are in the same order as those of the meter's `Log` of messages."""
 
     def __init__(self) -> None:
-        self._indices: dict[Side, int] = {}
-        self._counts: list[int] = []
-        self._rows = array("q")
+        self._indices: dict[Side, int] = {}  # sides are indexed in the order of their first use
+        self._counts: list[int] = []  # the messages so far, by the index of their side
+        self._rows = array("q")  # `MessageRoutes.rows`, flattened: two integers for each message
 
     def add_row(self, side: Side | None) -> None:
         """Record a message that begins. Its side is None if the sender is not known."""
@@ -57,7 +57,7 @@ class RouteLog:
     def _count_message(self, side: Side) -> tuple[int, int]:
         """Return the index of a side, and the number of its next message."""
         index = self._indices.setdefault(side, len(self._counts))
-        if index == len(self._counts):
+        if index == len(self._counts):  # this side is new
             self._counts.append(0)
         self._counts[index] += 1
         return index, self._counts[index] - 1
@@ -66,7 +66,7 @@ class RouteLog:
 def find_partner_calls(routes: Sequence[MessageRoutes | None], calls_s: Sequence[np.ndarray]) -> list[np.ndarray]:
     """Return, by rank, when the other side of each message was called; -inf if that is unknown.
 
-    If thinning has dropped the other side's row, the next row of its route stands for it: both began in the same gap.
+    A long run drops rows (`thinning.py`). The route's next row then stands for a dropped one: both began in one gap.
 
     Args:
         routes: the routes of each rank; None if they were not recorded.
@@ -77,16 +77,18 @@ def find_partner_calls(routes: Sequence[MessageRoutes | None], calls_s: Sequence
     for rank, recorded in enumerate(routes):
         if recorded is None:
             continue
-        order = np.lexsort((recorded.rows[:, 1], recorded.rows[:, 0]))  # sorts by side, and then by number
-        ends = np.searchsorted(recorded.rows[order, 0], np.arange(len(recorded.sides) + 1))  # the bounds of each side
+        side_indices, numbers = recorded.rows.T  # each of shape (messages,)
+        order = np.lexsort((numbers, side_indices))  # sorts by side, and then by number
+        starts = np.searchsorted(side_indices[order], np.arange(len(recorded.sides) + 1))  # of each side, in `order`
         for index, side in enumerate(recorded.sides):
-            rows = order[ends[index] : ends[index + 1]]
-            messages[side] = rank, rows, recorded.rows[rows, 1]
+            rows = order[starts[index] : starts[index + 1]]
+            messages[side] = rank, rows, numbers[rows]
 
     # Look each message up by its number, on the opposite side of the same route.
     partners_s = [np.full(len(times_s), -np.inf) for times_s in calls_s]
     for side, (rank, rows, numbers) in messages.items():
-        opposite = not side[0], *side[1:]
+        sends, group, tag, source, target = side
+        opposite = not sends, group, tag, source, target
         if opposite in messages:
             partner, partner_rows, partner_numbers = messages[opposite]
             times_s = np.append(calls_s[partner][partner_rows], -np.inf)  # -inf is for numbers beyond the last one
