@@ -1,8 +1,8 @@
 """Hardware that consists of this machine's CUDA devices: workers are processes, time is the wall clock.
 
 In a step of a synchronous algorithm over NCCL, the host usually does not wait for its GPU. It does wait to read the
-count of a loss with a mask of its own, to learn which parameters got no gradient, and to read the seeds of `random_k`.
-It also waits for copies: those of evaluation points and checkpoints, with `loader.pin_memory=false`, or over gloo.
+term count of a loss with its own mask, which parameters got no gradient, and the seeds of the compressor `random_k`.
+It also waits for copies: for evaluations and checkpoints, with `loader.pin_memory=false`, or over gloo.
 """
 
 import os
@@ -73,18 +73,18 @@ class Gpus(Hardware):
         Raises:
             UserError: if NCCL is missing, or has fewer GPUs than workers.
         """
-        count = self._count_devices()
-        workers = self._ranks_on_gpus
-        num_servers -= self.workers_offered - workers  # servers that run on CPUs need no GPU
-        notices = [] if workers <= count else [_describe_sharing(workers, num_servers, count)]
+        num_gpus = self._count_devices()
+        ranks = self._ranks_on_gpus  # this includes servers, unless `move_servers` has put them on the CPUs
+        servers_on_gpus = num_servers - (self.workers_offered - ranks)
+        notices = [] if ranks <= num_gpus else [_describe_sharing(ranks, servers_on_gpus, num_gpus)]
         if self.backend == "gloo":
             return notices
         if not cuda.has_nccl():
             raise UserError("hardware.backend=nccl: this torch was built without NCCL: set hardware.backend=gloo")
-        limit = f"must be at most {count}, one for each CUDA device"
+        limit = f"must be at most {num_gpus}, one for each CUDA device"
         rule = f"{limit}, with hardware.backend=nccl (gloo lets workers share)"
-        require(workers - num_servers <= count, "hardware.num_workers", rule, workers - num_servers)
-        if workers > 1 and self._library == "nccl":
+        require(ranks - servers_on_gpus <= num_gpus, "hardware.num_workers", rule, ranks - servers_on_gpus)
+        if ranks > 1 and self._library == "nccl":
             notices += nccl_memory.note_shortage(nccl_memory.read_free_bytes())
         return notices
 
@@ -98,7 +98,7 @@ class Gpus(Hardware):
 
         execution = run_in_processes(self._crew, program, progress)
         execution.facts = {**self._collect_facts(), "workers": "processes", **execution.facts}
-        if max(Counter(self._placed).values()) > 1:
+        if max(Counter(self._placed).values()) > 1:  # some GPU has several ranks
             execution.tags.append("shared-devices")
         return execution
 
@@ -107,7 +107,7 @@ class Gpus(Hardware):
         return cuda.devices()
 
     def _count_devices(self) -> int:
-        """Return the number of the run's GPUs. On Slurm, the job that trains its baseline has fewer."""
+        """Return the number of GPUs of the parallel run, even in its baseline's Slurm job, which has fewer."""
         world = find_world(os.environ)
         return max(len(self._devices), world.planned_gpus if world else 0)
 
@@ -129,7 +129,7 @@ class Gpus(Hardware):
     def _crew(self) -> Crew:
         workers = self.workers_offered
         anywhere = tuple(sorted(allowed_cpus()))
-        return Crew(
+        return Crew(  # how to start the processes: none is pinned, and all count as being on NUMA node 0
             cpus=[anywhere] * workers,
             nodes=[0] * workers,
             beneath=[(0,)],

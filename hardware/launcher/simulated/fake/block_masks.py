@@ -18,7 +18,7 @@ from hardware.launcher.simulated.fake.reads import Reads
 from harness.environment.patching import patch
 
 _GRID = 4  # positions along each side of a block
-_SAMPLED = "_twinclock_sampled"  # an attribute of the storages that hold sampled blocks
+_SAMPLED = "_twinclock_sampled"  # marks a storage whose block list was filled in from such a grid
 
 
 def sample(reads: Reads) -> None:
@@ -28,7 +28,7 @@ def sample(reads: Reads) -> None:
     @wraps(create)
     def create_and_sample(*arguments: Any, **options: Any) -> flex_attention.BlockMask:
         mask = create(*arguments, **options)
-        if values.state(mask.kv_num_blocks) != values.TRUE:
+        if values.state(mask.kv_num_blocks) != values.TRUE:  # `--fake` has skipped the operators that list the blocks
             reads.note(f"a block mask from {_GRID} x {_GRID} positions of each block")
             bound = inspect.signature(create).bind(*arguments, **options).arguments
             with ThreadPoolExecutor(1) as thread:  # outside the main thread, operators have values and cost no time
@@ -46,15 +46,16 @@ def is_made_up(listed: torch.Tensor) -> bool:
 def _list_blocks(mask: flex_attention.BlockMask, create: Callable[..., Any], arguments: dict[str, Any]) -> None:
     """Fill the block lists of `mask` from a small mask that has only `_GRID` x `_GRID` positions of each block."""
     device = mask.kv_num_blocks.device
-    rows, columns = (_choose_positions(*sizes, device) for sizes in zip(mask.seq_lengths, mask.BLOCK_SIZE, strict=True))
+    rows = _choose_positions(mask.seq_lengths[0], mask.BLOCK_SIZE[0], device)
+    columns = _choose_positions(mask.seq_lengths[1], mask.BLOCK_SIZE[1], device)
     smaller = {"Q_LEN": len(rows), "KV_LEN": len(columns), "BLOCK_SIZE": _GRID, "device": device, "_compile": False}
     smaller["mask_mod"] = lambda batch, head, query, key: mask.mask_mod(batch, head, rows[query], columns[key])
-    for name, listed in vars(create(**arguments | smaller)).items():
-        if isinstance(listed, torch.Tensor):
-            values.written(getattr(mask, name).data.copy_(listed))
+    for name, block_list in vars(create(**arguments | smaller)).items():  # both masks have the same number of blocks
+        if isinstance(block_list, torch.Tensor):
+            values.written(getattr(mask, name).data.copy_(block_list))
             setattr(getattr(mask, name).untyped_storage(), _SAMPLED, True)
 
 
 def _choose_positions(length: int, block: int, device: torch.device) -> torch.Tensor:
-    offsets = torch.arange(_GRID, device=device) * (block - 1) // (_GRID - 1)
+    offsets = torch.arange(_GRID, device=device) * (block - 1) // (_GRID - 1)  # in a block of 128: 0, 42, 84 and 127
     return (torch.arange(0, length, block, device=device)[:, None] + offsets).flatten().clamp(max=length - 1)

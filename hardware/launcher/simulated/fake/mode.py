@@ -28,9 +28,6 @@ class SkipsLargeOperators(DispatchMode):
 
     An operator's `Effect` decides what happens. Without one, it runs on stand-ins (`_run_on_values`). If its results
     are small and its inputs have values, or if it routes tokens, it is computed (`_compute`). Otherwise it is skipped.
-
-    Args:
-        reads: records where the script reads made-up values.
     """
 
     def __init__(self, reads: Reads) -> None:

@@ -59,8 +59,8 @@ class Reads:
     def watch(self) -> None:
         """Replace, for good, the functions that read the memory of tensors without an operator."""
         tolist = torch.Tensor.tolist
-        from_host = self._wrap_read(tolist)
-        patch(torch.Tensor, "tolist", lambda tensor: from_host(tensor.cpu()) if _is_made_up(tensor) else tolist(tensor))
+        noting = self._wrap_read(tolist)  # it takes tensors on the CPU
+        patch(torch.Tensor, "tolist", lambda tensor: noting(tensor.cpu()) if _is_made_up(tensor) else tolist(tensor))
         patch(torch.Tensor, "numpy", self._wrap_read(torch.Tensor.numpy))
         patch(torch, "save", _guard_save(torch.save))
         patch(torch.serialization, "save", torch.save)
@@ -78,22 +78,22 @@ class Reads:
                 if values.state(tensor) == values.UNWRITTEN:
                     filled = torch.full(tensor.shape, values.stand_in(tensor.dtype), dtype=tensor.dtype)
                     tensor = filled.requires_grad_(tensor.requires_grad)
-                first = tensor.detach().flatten()[:1]
+                sample = tensor.detach().flatten()[:1].sum()  # the first value, or 0 if the tensor is empty
                 noun = "value" if tensor.numel() == 1 else "values"
-                self.note(f"{tensor.numel():,} {noun} such as {first.sum().item()!r}")
+                self.note(f"{tensor.numel():,} {noun} such as {sample.item()!r}")
                 return method(tensor, **options)
 
         return read
 
 
 def _describe_caller(frame: FrameType | None) -> str:
-    """Return the innermost line of the user's code, and that of the library other than torch that it has called."""
+    """Return the user's line, after that of a library it called: e.g. "datasets/x.py:7, called at train.py:30,"."""
     library = ""
     while frame is not None:
         path = frame.f_code.co_filename
-        if path.startswith(INSTALLED) and not path.startswith(_UNNAMED):
+        if path.startswith(INSTALLED) and not path.startswith(_UNNAMED):  # an installed library; keep the innermost
             library = library or f"{shorten_path(path)}:{frame.f_lineno}"
-        elif not path.startswith((*_UNNAMED, STANDARD)):
+        elif not path.startswith((*_UNNAMED, STANDARD)):  # nor is it Python's standard library, so it is the user's
             user_line = f"{os.path.relpath(path)}:{frame.f_lineno}"
             return f"{library}, called at {user_line}," if library else user_line
         if frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__") == "__main__":
@@ -107,25 +107,26 @@ def _is_made_up(tensor: Any) -> bool:
 
 
 class _Finder(pickle.Pickler):
-    """Looks through an object for tensors without true values."""
+    """Searches an object for made-up tensors by pickling it: pickle calls `persistent_id` for everything inside."""
 
     has_found = False
 
     def persistent_id(self, thing: Any) -> int | None:
         if not isinstance(thing, torch.Tensor):
-            is_skipped = torch.is_storage(thing) or (callable(thing) and not hasattr(thing, "state_dict"))
-            return 0 if is_skipped else None  # pickle does not look into an object that has a persistent id
+            is_opaque = torch.is_storage(thing) or (callable(thing) and not hasattr(thing, "state_dict"))  # not a model
+            return 0 if is_opaque else None  # any id stops pickle from looking into the object, and None lets it
         self.has_found |= _is_made_up(getattr(thing, "_local_tensor", thing))  # a DTensor's local part
         return 0
 
 
 def _refuse_saving(module: ModuleType, names: tuple[str, ...]) -> None:
+    is_distributed = "checkpoint" in module.__name__  # torch.distributed.checkpoint may never save under --fake
     for name in vars(module).keys() & names:
-        patch(module, name, _guard_save(getattr(module, name), always="checkpoint" in module.__name__))
+        patch(module, name, _guard_save(getattr(module, name), always=is_distributed))
 
 
 def _guard_save(save: Callable[..., Any], always: bool = False) -> Callable[..., Any]:
-    """Wrap `save` to refuse made-up values, which could replace a real checkpoint. `always` skips the search."""
+    """Wrap `save` to refuse made-up values, which could replace a real checkpoint. `always` refuses any values."""
 
     @wraps(save)
     def save_or_refuse(*arguments: Any, **options: Any) -> Any:

@@ -6,6 +6,7 @@ ready. In between the launcher works on it in place.
 
 import ctypes
 import marshal
+import math
 import mmap
 import pickle
 from collections import defaultdict
@@ -28,7 +29,8 @@ _KEPT = 10_000  # the most views of a rank's tensors that the launcher remembers
 _DTYPES = list(dict.fromkeys(member for member in vars(torch).values() if isinstance(member, torch.dtype)))
 _NUMBERS = {dtype: number for number, dtype in enumerate(_DTYPES)}  # messages carry a dtype as its index
 
-# A tensor's offset (-1: no values), dtype and shape, and whether it holds placeholders; or a pickled sparse tensor.
+# (offset in the arena or -1 if it has no values, dtype, shape, whether its values are made up), or a pickled sparse
+# tensor. Tensors lack values or have made-up ones ("placeholders") under `--fake`; see `fake/values.py`.
 Spec = tuple[int, int, tuple[int, ...], bool] | bytes
 
 
@@ -123,13 +125,14 @@ class Parcel:
         self._got = {id(tensor) for tensor in got}  # the ids of the tensors that the operation writes
         self.specs: list[Spec] = []
         self._has_values = not (arena.is_fake and values.UNWRITTEN in map(values.state, (*given, *got)))
-        for tensors in (given, got, shown):
+        for tensors, is_read in ((given, True), (got, False), (shown, False)):
             for tensor in tensors:
                 if id(tensor) not in self._places:
                     self._places[id(tensor)] = len(self._tensors)
                     self._tensors.append(tensor)
                     self.specs.append(spec := self._make_spec(tensor))
-                    if tensors is given and isinstance(spec, tuple) and spec[0] >= 0 and tensor.nbytes:
+                    has_piece = isinstance(spec, tuple) and spec[0] >= 0 and tensor.nbytes > 0  # of the arena
+                    if is_read and has_piece:
                         arena.copy(tensor, offset=spec[0], into=True)
 
     def places(self, tensors: Iterable[torch.Tensor]) -> list[int]:
@@ -145,17 +148,19 @@ class Parcel:
             is_made_up: whether one of its ranks has given placeholders.
         """
         for place, (spec, tensor) in enumerate(zip(self.specs, self._tensors, strict=True)):
-            if sparse is None and self._arena.is_fake and id(tensor) in self._got:
+            is_output = id(tensor) in self._got
+            has_result = is_output and sparse is not None
+            if is_output and not has_result and self._arena.is_fake:
                 with _disable_current_modes():
                     values.skipped(tensor)
-            elif is_made_up and id(tensor) in self._got:
+            elif is_output and is_made_up:
                 values.mark(tensor, values.STAND_IN)
-            if isinstance(spec, bytes):  # a sparse tensor
-                if id(tensor) in self._got and sparse is not None:
+            if isinstance(spec, bytes):  # a sparse tensor, whose values travel in messages and not through the arena
+                if is_output and sparse is not None:
                     with _disable_current_modes(), torch.no_grad():
                         tensor.copy_(pickle.loads(sparse[place]))
             elif spec[0] >= 0 and tensor.nbytes:  # it has a piece of the arena, at the offset `spec[0]`
-                if id(tensor) in self._got and sparse is not None:
+                if has_result:
                     self._arena.copy(tensor, spec[0], into=False)
                 self._arena.give_back(spec[0], tensor.nbytes)
         self._tensors.clear()
@@ -203,9 +208,7 @@ class Views:
 
 
 def _make_view(memory: mmap.mmap, offset: int, dtype: torch.dtype, shape: Sequence[int]) -> torch.Tensor:
-    count = 1
-    for length in shape:
-        count *= length
+    count = math.prod(shape)
     if not count:
         return torch.empty(shape, dtype=dtype)
     return torch.frombuffer(memory, dtype=dtype, count=count, offset=offset).view(shape)

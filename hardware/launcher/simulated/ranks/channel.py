@@ -1,4 +1,4 @@
-"""The fabric of a rank's process, which passes operations on to that of the launcher."""
+"""The simulated network ("fabric") as a rank's process sees it: it passes operations on to the launcher's."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -64,24 +64,26 @@ class RankChannel:
         unequal: bool,
     ) -> RankPart:
         """Call a collective. `Proxy._on_meet` unpacks the request, in which a position stands for each tensor."""
-        factor = [call.factor] if isinstance(call.factor, torch.Tensor) else []
-        parcel = Parcel(self._arena, [*call.inputs, *factor], call.outputs, call.matched)
+        factor_tensors = [call.factor] if isinstance(call.factor, torch.Tensor) else []
+        parcel = Parcel(self._arena, given=[*call.inputs, *factor_tensors], got=call.outputs, shown=call.matched)
         part = self._begin_part(parcel, is_message=False)
         matched = parcel.places(call.matched)
-        inputs = matched if call.inputs is call.matched else parcel.places(call.inputs)
+        inputs = matched if call.inputs is call.matched else parcel.places(call.inputs)  # saves a look-up
         outputs = inputs if call.outputs is call.inputs else parcel.places(call.outputs)
-        description = call.operation, matched, inputs, outputs, call.gives, parcel.places(factor) or call.factor
-        rest = number, rank, kind, payload_bytes, root, unequal
+        factor = parcel.places(factor_tensors) or call.factor  # [position] for a tensor, else the number or None
+        call_fields = call.operation, matched, inputs, outputs, call.gives, factor
+        meet_arguments = number, rank, kind, payload_bytes, root, unequal
         combiner = _name_combine(combine)
-        self._engine.tell("meet", part.ended.number, self._number, parcel.specs, description, combiner, rest)
+        self._engine.tell("meet", part.ended.number, self._number, parcel.specs, call_fields, combiner, meet_arguments)
         return part
 
     def post(
         self, sends: bool, rank: int, peer: int | None, tag: int, tensor: torch.Tensor, route: Route, joins: bool
     ) -> "RankPost":
         """Post one side of a message."""
-        parcel = Parcel(self._arena, [tensor], [] if sends else [tensor], [])  # a message may fill only a part of it
-        peer = None if peer is None else int(peer)  # the wire takes no enums or numbers of NumPy
+        # A receiver's tensor is copied into the arena too, since a shorter message must leave the rest of it unchanged.
+        parcel = Parcel(self._arena, given=[tensor], got=[] if sends else [tensor], shown=[])
+        peer = None if peer is None else int(peer)  # `marshal`, which packs requests, takes no enums or NumPy numbers
         tag = int(tag)
         part = self._begin_part(parcel, is_message=True, peer=peer)
         part_number = part.ended.number

@@ -1,4 +1,4 @@
-"""The device of a rank's process, which keeps the host's clock; the launcher's device does the rest."""
+"""A rank's side of its device: it keeps the host's clock, and sends all other work to `Proxy` in the launcher."""
 
 import os
 from collections.abc import Callable, Iterator, Sequence
@@ -27,7 +27,7 @@ class RankHost(Processor[RankPart]):
     """A host whose exchanges take place in the launcher, which also records when the host computes.
 
     Attributes:
-        is_apart: returns whether tensors on the CPU belong to the host. Otherwise they count as the device's.
+        is_apart: returns whether the script has used a GPU. Until then, tensors on the CPU count as the device's.
         issued_s: the seconds of all kernels and copies that it has given to an accelerator.
     """
 
@@ -37,20 +37,21 @@ class RankHost(Processor[RankPart]):
         self.futures = Outstanding(engine)
         self.is_apart: Callable[[], bool] = lambda: False
         self.issued_s = 0.0
-        self._polls_s = (0.0, -1.0)  # when a run of unsuccessful polls began, and when the last one ended
+        self._polls_s = (0.0, -1.0)  # when the current series of failed polls began, and when its latest poll ended
 
     @override
     def passed(self, signal: Signal) -> bool:
         """Poll a signal. A loop that only polls backs off, so that a long wait takes few polls."""
         activity = self.engine.current
-        began_s, ended_s = self._polls_s
-        began_s = began_s if activity.local_s == ended_s else activity.local_s  # any work since then begins a new run
+        began_s, last_poll_s = self._polls_s
+        if activity.local_s != last_poll_s:  # the script has worked since its last poll, so a new series begins
+            began_s = activity.local_s
         if super().passed(signal):
             return True
         if (waited_s := activity.local_s - began_s) > _EAGER_S and in_main_thread():
             if waited_s > ENDLESS_S:
                 self.engine.fail(f"deadlock: {activity.name} polls an event or a work that never ends")
-            self.engine.sleep(SLOWING * waited_s)
+            self.engine.sleep(SLOWING * waited_s)  # a small fraction of the time that it has polled so far
         self._polls_s = began_s, activity.local_s
         return False
 
@@ -69,7 +70,7 @@ class RankHost(Processor[RankPart]):
         timeout_s: float,
         *options: bool,
     ) -> dist.Work:
-        self.engine.tell(request, part.ended.number, timeout_s, *options)
+        self.engine.tell(request, part.ended.number, timeout_s, *options)  # the launcher's device starts the part
         return ExchangeWork(self, part, tensors, source, timeout_s, partial(self._wait, part))
 
     def _wait(self, part: RankPart, timeout_s: float) -> None:
@@ -81,7 +82,7 @@ class RankHost(Processor[RankPart]):
 
 
 class RankStream(StreamCalls):
-    """A stand-in for a stream of an accelerator, which has the same number in the launcher."""
+    """A stand-in for the launcher's stream with this number. `end_kernel` first charges any unfinished fused kernel."""
 
     def __init__(self, device: "RankAccelerator", number: int) -> None:
         self.device = device
@@ -107,9 +108,6 @@ class RankAccelerator(RankHost):
 
     Args:
         launch_s: seconds in which the host issues an exchange.
-
-    Attributes:
-        default: the stream that the rank issues to at first.
     """
 
     streams = True
@@ -117,7 +115,8 @@ class RankAccelerator(RankHost):
     def __init__(self, engine: RankEngine, pace: Pace, launch_s: float) -> None:
         super().__init__(engine, pace)
         self._launch_s = launch_s
-        self.default = self._current = self._told = RankStream(self, 0)  # `_told` is the launcher's current stream
+        self.default = self._current = RankStream(self, 0)
+        self._told = self.default  # the stream that the launcher takes for the current one; see `_tell_stream`
         self._count = 0  # the number of the newest stream
         self._is_forked = False
         os.register_at_fork(after_in_child=partial(setattr, self, "_is_forked", True))
@@ -140,7 +139,7 @@ class RankAccelerator(RankHost):
             self.issued_s += run_s
 
     def read(self) -> None:
-        """Let the host wait for the current stream before it reads a tensor on the CPU, unless `is_apart`."""
+        """Before a CPU tensor is read, wait for the current stream if such tensors still count as the device's."""
         if not self.is_apart():
             self.wait_for_stream()
 
@@ -164,7 +163,7 @@ class RankAccelerator(RankHost):
     ) -> dist.Work:
         self._tell_stream()
         work = self._exchange("work", part, tensors, source, timeout_s, blocks)
-        self.engine.current.charge(self._launch_s)  # the launcher's device charges it too
+        self.engine.current.charge(self._launch_s)  # keeps this clock in step with the launcher's, which charges it too
         return work
 
     @override

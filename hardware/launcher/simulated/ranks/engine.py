@@ -14,13 +14,13 @@ from hardware.simulated.engine.activity import Activity, Signal
 from hardware.simulated.engine.code_place import CodePlace, code_place
 from harness.errors import TwinclockError
 
-_END_S = 10.0  # host seconds after which a rank ends by itself if the launcher has gone
+_END_S = 10.0  # seconds of this machine after which a rank ends by itself if the launcher has gone
 _FORGOTTEN = 100  # the launcher is told of dropped signals once there are more than this
 _MAIN_THREAD = threading.main_thread().ident  # a forked rank keeps the id of the launcher's main thread
 
 
 class KnownSignal(Signal):
-    """A signal that the rank and the launcher both know by its number. The launcher drops it after the rank has."""
+    """An event that the rank and the launcher both know by its number. The launcher's is freed after the rank's."""
 
     __slots__ = ("_engine", "number")
 
@@ -62,15 +62,16 @@ class RankEngine:
     """
 
     def __init__(self, rank: int, name: str, dies_s: float, wire: Wire) -> None:
-        self.current = Activity(rank, name, lambda: None, 0.0)
+        self.current = Activity(rank, name, body=lambda: None, start_s=0.0)
         self.current.dies_s = dies_s
         self._wire, self._lock = wire, threading.RLock()  # threads of the script may send requests too
         self._requests: list[tuple] = []  # the batch; a request is a name followed by arguments
         self._forgotten: list[int] = []  # the numbers of dropped signals that the launcher still keeps
         self._spent = array("d")  # the pairs of times from `spend` that are not yet in the batch
         self._place = CodePlace()  # the line of the user's code that the launcher was last told
-        self._moving: dict[int, RankPart] = {}  # parts whose values have not moved
-        self._ending: dict[int, RankPart] = {}  # parts that have not ended; one that timed out ends before values move
+        # Parts by the number of their signal. A part that times out ends before its results arrive, hence two dicts.
+        self._moving: dict[int, RankPart] = {}  # those whose results have yet to be copied out of the arena
+        self._ending: dict[int, RankPart] = {}  # those whose signal `ended` has yet to happen
         self._count = 0  # the number of the newest signal
         self._launcher = os.getppid()
 
@@ -88,7 +89,7 @@ class RankEngine:
         self._moving[part.ended.number] = self._ending[part.ended.number] = part
 
     def spend(self, first: float, second: float) -> None:
-        """Queue the times of a computation for the launcher's device; see `Proxy._on_spend`."""
+        """Queue a computation: the seconds to launch it and to run it on a GPU, or its begin and end on a host."""
         self._spent.append(first)
         self._spent.append(second)
 
@@ -105,7 +106,7 @@ class RankEngine:
 
     def tell(self, request: str, *arguments: Any) -> None:
         """Queue a request, which is sent to the launcher with the next `ask`."""
-        self.now_s()  # settles deferred charges, so that they come before the request
+        self.now_s()  # reading the clock charges the work that is still owed, which must come before this request
         if self._spent:
             self._requests.append(("spend", self._spent.tobytes()))
             self._spent = array("d")
@@ -133,7 +134,7 @@ class RankEngine:
             requests, self._requests = self._requests, []
             self.current.local_s, error, answer = self._exchange(requests)
         if self.current.measure is not None and in_main_thread():
-            self.current.measure()  # forget the time that the messages took
+            self.current.measure()  # restarts the stopwatch of computing time, so that this wait is not charged
         if error is not None:
             raise pickle.loads(error)
         return answer
@@ -144,12 +145,12 @@ class RankEngine:
             self._exchange([(request, *arguments)])
 
     def _exchange(self, requests: list[tuple]) -> tuple[float, bytes | None, Any]:
-        """Send requests, and return the rank's time, the pickled error and the answer."""
+        """Send requests, apply the launcher's news of parts, and return the rank's time, pickled error and answer."""
         try:
             self._wire.send(requests)
             local_s, moved, ended, error, answer = self._wire.receive()
         except Ended:
-            if os.getppid() != self._launcher:  # the launcher has died; its guard ends this rank and its children
+            if os.getppid() != self._launcher:  # the launcher has died: give its guard process time to kill us all
                 time.sleep(_END_S)
             os._exit(1)
         for number, peer, sparse, is_made_up in moved:
@@ -162,7 +163,7 @@ class RankEngine:
 
     def poll(self, signal: Signal) -> bool:
         """Return whether a signal has happened by now; if not, asking takes virtual time, as in `Engine.poll`."""
-        return self.ask("poll", signal.number if isinstance(signal, KnownSignal) else 0)
+        return self.ask("poll", signal.number if isinstance(signal, KnownSignal) else 0)  # signal 0 never happens
 
     def sleep(self, seconds: float) -> None:
         """Let virtual time pass, and the other ranks catch up."""
@@ -175,7 +176,7 @@ class RankEngine:
     def fail(self, message: str) -> NoReturn:
         """End the run with an error."""
         self.ask("fail", message)
-        raise AssertionError
+        raise AssertionError  # the launcher never answers this request
 
     def refuse(self, error: TwinclockError) -> NoReturn:
         """End the run with an error."""

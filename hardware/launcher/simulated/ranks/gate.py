@@ -9,10 +9,12 @@ from hardware.simulated.engine.engine import Engine
 
 
 class Gate:
-    """Decides which ranks run the script, and how far. A parent is a script that starts ranks of its own.
+    """Decides which ranks run the script, and how far. A parent is a script that starts ranks of its own (a spawn).
+
+    A `Stage` is a point in the script, counted in the groups it has joined and the spawns it has since started.
 
     Attributes:
-        parents: the ranks that have started spawns; None if there are none, or if those were only helpers.
+        parents: the ranks that may go on alone to start spawns. It is None again once all ranks are released.
     """
 
     def __init__(self, engine: Engine) -> None:
@@ -25,9 +27,10 @@ class Gate:
     def open(self, parents: Sequence[int] | None = None) -> None:
         """Let the ranks in `parents` begin the script, or all ranks if it is None."""
         if parents is None:
-            return self.release(START)
-        self.parents = parents
-        self._wake_ranks()
+            self.release(START)
+        else:
+            self.parents = parents
+            self._wake_ranks()
 
     def release(self, stage: Stage) -> None:
         """Let all ranks go on up to a stage of the script."""
@@ -45,13 +48,13 @@ class Gate:
         """Return whether all ranks may go on up to a stage of the script."""
         if self._released is not None and stage <= self._released:
             return True
-        return self._has_ended and self.parents is None
+        return self._has_ended and self.parents is None  # rank 0 has ended, and was an ordinary rank
 
     def admits(self, rank: int, stage: Stage = START) -> bool:
         """Return whether a rank goes on at a stage of the script. Wait, at no virtual time, until that is decided."""
         activity = self._engine.current
-        dies_s = activity.dies_s
-        activity.dies_s = inf  # suspend its fault: the hardware's faults may be meant for the ranks of a spawn
+        dies_s = activity.dies_s  # the time of a fault that the hardware has scheduled for this rank number
+        activity.dies_s = inf  # unless the rank is released, that fault belongs to the spawned rank of the same number
         while not (self.has_released(stage) or self._has_ended or rank in (self.parents or ())):
             self._engine.wait(self._changed, "the first process group of rank 0", timed=False)
         if self.has_released(stage):

@@ -26,23 +26,22 @@ from harness.environment.limits import allow_files_for
 from harness.environment.system import SIGRTMAX
 from harness.errors import TwinclockError, WorkerFailed
 
-_WHERE_ARE_YOU = SIGRTMAX  # a rank answers it with its stack, even while it computes or waits
-_ANSWER_S = 0.5  # host seconds that the answer may take
-_PATIENCE_S = 1.0  # host seconds after which a failure is reported even if it is another rank's turn
+_WHERE_ARE_YOU = SIGRTMAX  # a rank answers this signal with its stack, even while it computes or waits
+_ANSWER_S = 0.5  # seconds of this machine that the answer may take
+_PATIENCE_S = 1.0  # seconds of this machine after which a failure is reported even if it is another rank's turn
 
 Life = Callable[[int, Wire, mmap.mmap], None]  # what a rank's process runs, given its rank, its wire and its arena
 
 
 class RankProcess:
-    """A rank's process, as the launcher sees it.
+    """A rank's process, as the launcher sees it. The launcher serves one rank at a time: it is that rank's turn.
 
     Args:
         stacks: file to which the rank writes its stack when asked, or when it crashes.
         outputs: the rank's output and errors, if they are shown.
 
     Attributes:
-        wire: the connection to the rank.
-        memory: the memory that both share.
+        memory: the arena, which the rank shares with the launcher.
         listening: whether it is the rank's turn, and the launcher waits for its next message.
         failure: the error that this rank has ended the run with, or None.
         failed_at_s: the virtual time of its failure, if the rank has told it.
@@ -66,14 +65,14 @@ class RankProcess:
         self._failed_s: float | None = None  # host time at which a failure was first seen
 
     def check(self, ended: bool = False) -> None:
-        """Raise the rank's failure if there is one. `ended` says that the rank is about to end, and waits for that."""
+        """Raise the rank's failure if there is one. Pass `ended` if its wire has closed, to wait for its exit code."""
         failure = self._find_failure(ended)
         if failure is not None:
             self.failure = self.failure or failure
             raise self.failure
 
     def watch(self) -> None:
-        """Raise the rank's failure if it is older than `_PATIENCE_S`: other ranks may keep it from having its turn."""
+        """Poll for a failure, and raise it once it is `_PATIENCE_S` old: the rank's turn may never come."""
         if self._failed_s is None:
             self._failed_s = None if self._find_failure() is None else time.monotonic()
         elif time.monotonic() > self._failed_s + _PATIENCE_S:
@@ -113,7 +112,7 @@ class RankProcess:
                 self._show(last)
 
     def relay(self) -> None:
-        """Pass on the output of the ranks that this one starts with their own rank numbers."""
+        """Treat the rank as a parent: lines from the ranks that it starts keep their own rank labels."""
         for output in self._outputs:
             output.relays = True
 
@@ -152,14 +151,15 @@ class RankProcess:
             return None
         if wait_info.si_code == os.CLD_EXITED:
             return Exited(f"rank {self.rank} exited with status {wait_info.si_status}", wait_info.si_status)
-        self.killed_by, name = wait_info.si_status, signal.Signals(wait_info.si_status).name
+        self.killed_by = wait_info.si_status
+        name = signal.Signals(self.killed_by).name
         hint = "; the system does that where memory runs out: try --fake, or fewer ranks" if name == "SIGKILL" else ""
-        return WorkerFailed(f"rank {self.rank} was killed by {name}{self._read_place(0) or hint}")
+        return WorkerFailed(f"rank {self.rank} was killed by {name}{self._read_place(known_bytes=0) or hint}")
 
     def _read_place(self, known_bytes: int) -> CodePlace | None:
         """Return the innermost line of the user's code in the last stack written after the first `known_bytes`."""
         text = os.pread(self._stacks, 2**16, known_bytes).decode(errors="replace")
-        last = text.rpartition("Stack (most recent call first)")[2]  # Python 3.14 adds a C stack trace behind it
+        last = text.rpartition("Stack (most recent call first)")[2]  # faulthandler's header of a Python stack
         stack = re.findall(r'^  File "(.+)", line (\d+) in ', last, re.M)
         return next((CodePlace(path, int(line)) for path, line in stack if is_the_users(path)), None)
 
@@ -172,17 +172,16 @@ def forked(
 
     Args:
         shown: the ranks whose output is shown.
-        life: the function that each process runs.
-        adapted: a block in which the processes are forked; what it changes stays changed in them.
+        adapted: a context manager that is entered for the forks, so that only the ranks keep what it changes.
     """
     processes: list[RankProcess] = []
     allow_files_for(num_ranks)
     sys.stdout.flush()
     sys.stderr.flush()
-    with guarded() as guard:
+    with guarded() as guard:  # a pipe to a process that kills the listed processes if the launcher dies
         try:
             with adapted:
-                freeze_until_exit()  # a collection in a rank would copy what it looks at
+                freeze_until_exit()  # else a rank's garbage collector would touch, and so copy, the inherited pages
                 if num_ranks >= huge_pages.FROM_RANKS:
                     huge_pages.gather()
                 for rank in range(num_ranks):
@@ -208,7 +207,7 @@ def _fork(rank: int, is_shown: bool, life: Life, earlier_ranks: Sequence[RankPro
         memory.madvise(mmap.MADV_DONTFORK)  # the other ranks do not need it
         return RankProcess(rank, pid, launcher_end, memory, stacks, outputs)
     try:  # from here on, this is the rank's process
-        adopt()
+        adopt()  # orphaned descendants become children of the rank, so that they can be killed with it
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         os.close(guard)
         os.register_at_fork(after_in_child=rank_end.close)
@@ -222,6 +221,7 @@ def _fork(rank: int, is_shown: bool, life: Life, earlier_ranks: Sequence[RankPro
         life(rank, rank_end, memory)
     except BaseException as error:
         details = "".join(traceback.format_exception(error))
-        leave_note(memory, (("failed", f"rank {rank} cannot be simulated: {error}", details[-10_000:], 0), 0.0))
+        failure = "failed", f"rank {rank} cannot be simulated: {error}", details[-10_000:], 0  # see `script.Note`
+        leave_note(memory, (failure, 0.0))  # at virtual time 0
     finally:
         os._exit(1)

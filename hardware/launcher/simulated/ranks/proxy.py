@@ -40,7 +40,6 @@ class Proxy:
 
     Args:
         place: the simulated rank, with its device.
-        process: the process of the rank.
         gate: the gate of all ranks; None if no other waits for this one.
 
     Attributes:

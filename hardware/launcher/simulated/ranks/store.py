@@ -124,13 +124,12 @@ def _make_method(method: str, *checks: Callable) -> Callable[..., Any]:
 
 
 # Define the methods that only check their arguments and ask the launcher.
-for _check, _names in (
-    ((_check_key,), "get delete_key queue_len"),
-    ((_check_keys,), "check multi_get"),
-    ((), "num_keys list_keys"),
-):
-    for _name in _names.split():
-        setattr(RankStore, _name, _make_method(_name, *_check))
+for _name in ("get", "delete_key", "queue_len"):
+    setattr(RankStore, _name, _make_method(_name, _check_key))
+for _name in ("check", "multi_get"):
+    setattr(RankStore, _name, _make_method(_name, _check_keys))
+for _name in ("num_keys", "list_keys"):
+    setattr(RankStore, _name, _make_method(_name))
 for _alias, _name in {"deleteKey": "delete_key", "getNumKeys": "num_keys"}.items():  # as a PrefixStore calls them
     setattr(RankStore, _alias, getattr(RankStore, _name))
 
@@ -154,8 +153,7 @@ def passed_on() -> dict[str, Callable[..., Any]]:
 class TCPStore(RankStore):
     """Replaces torch's class of the same name, without a socket.
 
-    All simulated hosts have this machine's names, so the port alone says which store is meant. That of MASTER_PORT is
-    there from the start, as under torchrun.
+    The port alone says which store is meant. That of MASTER_PORT is there from the start, as under torchrun.
 
     Args:
         store: the rank's default store. The other arguments are torch's.

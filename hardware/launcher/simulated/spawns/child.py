@@ -25,7 +25,8 @@ from hardware.launcher.simulated.fake import values
 from hardware.launcher.simulated.timing.notes import note
 from harness.environment.torch_private import _disable_current_modes
 
-# Stands in for the `Popen` that pickling asks how to pass on open files: the rank fetches them from this process.
+# To pickle an open file, such as a queue's pipe, `multiprocessing` asks the `Popen` that is starting the process.
+# There is none here. This stand-in lets the rank fetch the file from this process later, through a socket.
 _FETCHES_FILES = SimpleNamespace(duplicate_for_child=lambda file: file, DupFd=resource_sharer.DupFd)
 
 
@@ -37,7 +38,7 @@ class Child:
         load: returns the process in the rank, and prepares the rank as its start method does.
         variables: the environment variables that differ from those of a rank; None removes one.
         is_forked: whether the rank must be a fork of the parent, since nothing was pickled.
-        lent: environment variables of the parent, which the process keeps until it makes a process group.
+        lent: the parent's RANK and the like. A process keeps them until it makes a group, as it may be a mere helper.
     """
 
     load: Callable[[], BaseProcess]
@@ -50,7 +51,7 @@ class Child:
         """Pack a process as the start method `spawn` does."""
         data = io.BytesIO()
         preparation = spawn.get_preparation_data(process.name)
-        preparation.pop("twinclock", None)  # the code of `parent.guard_other_processes` that refuses process groups
+        preparation.pop("twinclock", None)  # `parent.guard_other_processes` adds it to forbid groups; a rank needs them
         context.set_spawning_popen(_FETCHES_FILES)  # type: ignore[arg-type]
         try:
             reduction.dump(preparation, data)
@@ -82,7 +83,8 @@ class Child:
         """
         apply_changes(self.variables)
         if before_group is not None:
-            before_group(borrow_variables(self.lent))
+            restore_variables = borrow_variables(self.lent)
+            before_group(restore_variables)
         process = self.load()
         raised = list[BaseException]()
         run = process.run
@@ -101,7 +103,7 @@ class Child:
 
 
 def _unpickle_process(data: bytes) -> BaseProcess:
-    sys.modules["__main__"] = ModuleType("__main__")
+    sys.modules["__main__"] = ModuleType("__main__")  # as in a new interpreter; `prepare` then imports the script
     file = io.BytesIO(data)
     current = spawn.process.current_process()
     current._inheriting = True  # Python then refuses a script that starts processes while it is imported
@@ -115,7 +117,7 @@ def _unpickle_process(data: bytes) -> BaseProcess:
 def allow_gpus() -> None:
     """Let a rank that is a fork of its parent use GPUs, unless the parent has done more than count them."""
     if torch.cuda._is_in_bad_fork() and not torch.cuda.is_initialized():
-        with suppress(NoGpus):  # the script gets this error when it asks for a GPU
+        with suppress(NoGpus):  # clear the flag by which our simulated CUDA library refuses a forked process
             ctypes.c_bool.in_dll(library(), "twinclock_is_forked").value = False
 
 

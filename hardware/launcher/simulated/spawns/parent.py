@@ -61,9 +61,6 @@ class Parent:
         is_alone: whether other ranks have yet to begin.
         began_s: what `time.time` says at virtual time 0.
         has_deaths: whether the hardware lets ranks die. A rank can die only once it has begun.
-
-    Attributes:
-        role: decides whether the script is a parent.
     """
 
     def __init__(

@@ -74,7 +74,6 @@ class Outcome(NamedTuple):
     """How one simulation has ended.
 
     Args:
-        exit_codes: that of each rank.
         failed: the rank that has failed, if a single one has.
         has_group: whether a rank has made a process group.
         is_parent: whether the script has started ranks of its own.

@@ -21,9 +21,9 @@ from harness.environment import torch_private
 from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.patching import patch
 
-_SAMPLED = range(1, 5)  # the batches of each loop over which work outside operators is measured; the first is cold
+_SAMPLED = range(1, 5)  # the batches whose untimed work (that outside operators) is measured; batch 0 has cold caches
 _DISPATCH_S = 2e-5  # the most that a dispatch mode takes for an operator outside its `__torch_dispatch__`
-_NOTED_S, _NOTED_SHARE = 1e-3, 0.1  # untimed work gets a note above this time, and this fraction of a step
+_NOTED_S, _NOTED_SHARE = 1e-3, 0.1  # the report mentions untimed work above this time, and this fraction of a step
 
 
 class Timed(NamedTuple):
@@ -89,8 +89,8 @@ class Loading:
     def __init__(self, engine: RankEngine) -> None:
         self._engine = engine
         self._pid = os.getpid()
-        self._workers = WeakKeyDictionary[Any, dict[int, _Worker]]()  # the workers of each DataLoader iterator
-        self._is_starting = False  # whether one of torch's own loops is forking its workers
+        self._workers = WeakKeyDictionary[Any, dict[int, _Worker]]()  # by `loop`, which is a DataLoader's iterator
+        self._is_starting = False  # whether `_start_workers` runs in the main thread; its forks inherit True
         self._untimed_s = list[float]()  # untimed seconds of sampled batches, divided by the number of workers
         self._num_batches = 0
 
@@ -111,10 +111,11 @@ class Loading:
 
     def note_untimed(self) -> None:
         """Note work outside torch's operators if it would matter. Only rank 0 does, since ranks' figures differ."""
-        if not self._untimed_s or self._engine.current.rank or self._engine.current.measure is not None:
+        activity = self._engine.current
+        if not self._untimed_s or activity.rank != 0 or activity.measure is not None:  # `measure` times all work
             return
         batch_s = sorted(self._untimed_s)[len(self._untimed_s) // 2]  # the median
-        if batch_s > max(_NOTED_S, _NOTED_SHARE * self._engine.current.local_s / self._num_batches):
+        if batch_s > max(_NOTED_S, _NOTED_SHARE * activity.local_s / self._num_batches):
             note(
                 "loading was not fully timed: Python, NumPy or PIL code of the DataLoader costs no virtual time, but "
                 f"on this machine it allows only one batch in {1e3 * batch_s:.2g} ms"
@@ -126,14 +127,14 @@ class Loading:
         fetch = fetcher.fetch
         batch_number = -1
         is_worker = os.getpid() != self._pid
-        if is_worker and not self._is_starting:  # the main thread's `_start_workers` has not forked this process
+        if is_worker and not self._is_starting:  # another kind of loader or another thread forked it: leave it untimed
             return fetcher
         if is_worker:
             worker_clock = WorkerClock()
-            self._engine.current.dies_s = inf
+            self._engine.current.dies_s = inf  # a simulated fault kills the rank, and not this copy of its clock
 
         def read_virtual_s() -> float:
-            return self._engine.now_s() + worker_clock.slept_s if worker_clock else 0.0
+            return self._engine.now_s() + worker_clock.slept_s if worker_clock else 0.0  # only workers report it
 
         def fetch_and_time(indices: Any) -> Any:
             nonlocal batch_number
@@ -142,7 +143,7 @@ class Loading:
             with _Stopwatch() if batch_number in _SAMPLED else nullcontext() as stopwatch:
                 batch = fetch(indices)
             timed_batch = Timed(batch, read_virtual_s() - began_s, stopwatch and stopwatch.seconds())
-            return timed_batch if is_worker else self._count_batch(timed_batch, 1)
+            return timed_batch if is_worker else self._count_batch(timed_batch, num_workers=1)
 
         fetcher.fetch = fetch_and_time
         return fetcher
@@ -172,7 +173,7 @@ class Loading:
     def _record_request(self, put: Callable, loop: Any) -> None:
         task = loop._send_idx
         put(loop)
-        if loop._send_idx > task:
+        if loop._send_idx > task:  # torch has asked a worker for a batch, which it does not if the sampler has run out
             worker_id = loop._task_info[task][0]
             self._workers[loop][worker_id].asked_s.append(self._engine.now_s())
 

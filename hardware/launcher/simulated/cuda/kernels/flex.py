@@ -1,7 +1,8 @@
 """`flex_attention` as the one fused kernel that `torch.compile` makes of it, with torch's own formula for its values.
 
 Torch calls a higher-order operator, whose arguments are functions. Here it calls two plain operators, which look these
-functions up in `_calls`. `sums` is the log-sum-exp of each query's scores, and `blocks` are a `BlockMask`'s tensors.
+functions up in `_calls`. `sums` is the log-sum-exp of each query's scores. `blocks` is [counts, indices] of the partly
+masked blocks in each row of a `BlockMask`, perhaps followed by [counts, indices] of the full (unmasked) ones.
 """
 
 import weakref
@@ -20,10 +21,10 @@ from harness.environment.patching import patch
 from harness.environment.torch_private import tree_leaves, tree_map_only
 
 _SCORES = 2**23  # the most scores that are computed at one time
-_GIVEN = "Tensor query, Tensor key, Tensor value, Tensor[] captured, Tensor[] blocks, int call"
+_INPUTS = "Tensor query, Tensor key, Tensor value, Tensor[] captured, Tensor[] blocks, int call"
 _library = torch.library.Library("twinclock", "FRAGMENT")
-_library.define(f"flex_attention({_GIVEN}) -> (Tensor, Tensor, Tensor)")
-_library.define(f"flex_attention_backward({_GIVEN}, Tensor grad, Tensor grad_sums) -> Tensor[]")
+_library.define(f"flex_attention({_INPUTS}) -> (Tensor, Tensor, Tensor)")
+_library.define(f"flex_attention_backward({_INPUTS}, Tensor grad, Tensor grad_sums) -> Tensor[]")
 FORWARD = torch.ops.twinclock.flex_attention.default
 BACKWARD = torch.ops.twinclock.flex_attention_backward.default
 
@@ -33,8 +34,8 @@ class Call:
     """The arguments of one call that are no tensors.
 
     Args:
-        block_size: the queries and the keys of a block.
-        captured: the tensors that `score_mod` uses and that need gradients.
+        block_size: the numbers of queries and of keys in a block.
+        captured: the tensors that `score_mod` takes from outside, such as a learnt bias, and that need gradients.
     """
 
     score_mod: Callable
@@ -49,7 +50,7 @@ _calls = weakref.WeakValueDictionary[int, Call]()  # by id, which the operators 
 
 def install() -> None:
     """Let torch's `flex_attention` call the operators of this module, permanently, and without its compiler."""
-    # Only scripts that call it need these private names.
+    # `torchs` is torch's module. It may lack these private names as long as the script does not use flex_attention.
     patch(torchs, "flex_attention_hop", flex_attention, may_be_missing=True)
     patch(torchs, "_FLEX_ATTENTION_DISABLE_COMPILE_DEBUG", True, may_be_missing=True)
 
@@ -63,9 +64,9 @@ def flex_attention(
     if torch.is_autocast_enabled(device_type := query.device.type):
         query, key, value = (tensor.to(torch.get_autocast_dtype(device_type)) for tensor in (query, key, value))
     captured = _call_in_thread(_find_captured, score_mod, query.device) if torch.is_grad_enabled() else []
-    call = Call(score_mod, block_mask[-1], block_mask[-3:-1], scale, captured)  # the tuple ends with these fields
+    call = Call(score_mod, mask_mod=block_mask[-1], block_size=block_mask[-3:-1], scale=scale, captured=captured)
     _calls[id(call)] = call
-    blocks = [tensor for tensor in block_mask[2:6] if tensor is not None]
+    blocks = [tensor for tensor in block_mask[2:6] if tensor is not None]  # `block_mask` is `BlockMask.as_tuple()`
     return _Function.apply(call, blocks, query, key, value, *captured)
 
 
@@ -73,8 +74,8 @@ def density(key: Tensor, blocks: Sequence[Tensor], call: int) -> float:
     """Return the fraction of the scores that a call computes: it skips blocks that are masked as a whole."""
     width = _calls[call].block_size[1]
     columns = (key.size(2) + width - 1) // width
-    computed = _call_in_thread(lambda: sum(counts.float().mean().item() for counts in blocks[::2]))  # blocks per row
-    return min(1.0, computed / columns)
+    computed_blocks_per_row = _call_in_thread(lambda: sum(counts.float().mean().item() for counts in blocks[::2]))
+    return min(1.0, computed_blocks_per_row / columns)
 
 
 class _Function(torch.autograd.Function):
@@ -96,7 +97,7 @@ class _Function(torch.autograd.Function):
 
 
 class _Swapped(TorchFunctionMode):
-    """Substitutes some tensors in all calls, and records other captured tensors that need gradients."""
+    """A mode for `score_mod`: it finds the captured tensors, and can replace them by others that collect gradients."""
 
     def __init__(self, swaps: dict[int, Tensor]) -> None:
         self.found: dict[int, Tensor] = {}  # the captured tensors, by id
@@ -127,7 +128,7 @@ def _find_captured(score_mod: Callable, device: torch.device) -> list[Tensor]:
 
 
 def _call_in_thread(function: Callable, *arguments: Any) -> Any:
-    """Call a function in a new thread, in which autograd and vmap work even inside a kernel, and nothing is charged."""
+    """Call a function in a new thread, outside this one's kernel and modes: autograd and vmap work, at no cost."""
 
     def call() -> Any:
         with torch.autograd.set_multithreading_enabled(False):
@@ -151,11 +152,10 @@ def _compute_parts(
     height, width = call.block_size
     num_keys = key.size(2)
     columns = (num_keys + width - 1) // width
-    # `blocks` has the counts and the indices of the partly masked blocks, and then perhaps those of the full ones.
     listed = [_mark_listed_blocks(blocks[at], blocks[at + 1], columns) for at in range(0, len(blocks), 2)]
-    partial, *full = (mask.expand(*query.shape[:2], -1, -1) for mask in listed)
+    partial, *full = (mask.expand(*query.shape[:2], -1, -1) for mask in listed)  # `full` has one mask, or none
     swaps = {id(old): new for old, new in zip(call.captured, captured, strict=True)}
-    step = max(1, _SCORES // (query.size(1) * num_keys))  # the queries of a chunk
+    step = max(1, _SCORES // (query.size(1) * num_keys))  # the number of queries in a chunk
 
     def compute_part(sample: int, begin: int) -> tuple[tuple, tuple[Tensor, ...]]:  # `begin` is the first query
         def score_mod(score: Tensor, b: Tensor, h: Tensor, q: Tensor, k: Tensor) -> Tensor:
@@ -168,9 +168,10 @@ def _compute_parts(
             return visible | full[0][block] if full else visible
 
         index = (slice(sample, sample + 1), slice(None), slice(begin, begin + step))
-        key_sample = min(sample, len(key) - 1)  # a batch of one key is shared by all samples
+        key_sample = min(sample, len(key) - 1)  # if the keys have a batch size of 1, all samples share them
         tensors = query[index], key[key_sample, None], value[key_sample, None]
-        return index, torch_private.math_attention(*tensors, score_mod, (mask_mod,), call.scale, {})
+        block_mask = (mask_mod,)  # torch's formula reads only the last entry of this tuple
+        return index, torch_private.math_attention(*tensors, score_mod, block_mask, call.scale, {})
 
     return (compute_part(sample, begin) for sample in range(len(query)) for begin in range(0, query.size(2), step))
 
@@ -204,7 +205,7 @@ def _backward(
     grad: Tensor, grad_sums: Tensor,
 ) -> list[Tensor]:  # fmt: skip
     """Return the gradients of query, key, value and `captured`: recompute each chunk, and let autograd go back."""
-    wide = torch.promote_types(query.dtype, torch.float32)  # parts of the gradients are added up
+    wide = torch.promote_types(query.dtype, torch.float32)  # the chunks' gradients are added up in at least float32
     leaves = [tensor.detach().to(wide).requires_grad_() for tensor in (query, key, value)]
     leaves += [tensor.detach().requires_grad_() for tensor in captured]
     for index, (output, sums, _) in _compute_parts(leaves[0], leaves[1], leaves[2], leaves[3:], blocks, _calls[call]):

@@ -21,15 +21,9 @@ def batch_norm_stats(batch: Tensor, eps: float) -> tuple[Tensor, Tensor]:
 
 
 def batch_norm_gather_stats(
-    batch: Tensor,
-    mean: Tensor,
-    inverse: Tensor,
-    running_mean: Tensor | None,
-    running_variance: Tensor | None,
-    momentum: float,
-    eps: float,
-    counts: Tensor,
-) -> tuple[Tensor, Tensor]:
+    batch: Tensor, mean: Tensor, inverse: Tensor, running_mean: Tensor | None, running_variance: Tensor | None,
+    momentum: float, eps: float, counts: Tensor,
+) -> tuple[Tensor, Tensor]:  # fmt: skip
     """Combine the ranks' means and inverse standard deviations (`inverse`) into those of all their batches."""
     counts = counts.to(mean.dtype).view(-1, 1)
     total = counts.sum()
@@ -55,15 +49,9 @@ def batch_norm_apply(
 
 
 def batch_norm_backward_reduce(
-    grad: Tensor,
-    batch: Tensor,
-    mean: Tensor,
-    inverse: Tensor,
-    weight: Tensor | None,
-    for_input: bool,
-    for_weight: bool,
-    for_bias: bool,
-) -> tuple[Tensor, Tensor, Tensor, Tensor]:
+    grad: Tensor, batch: Tensor, mean: Tensor, inverse: Tensor, weight: Tensor | None, for_input: bool,
+    for_weight: bool, for_bias: bool,
+) -> tuple[Tensor, Tensor, Tensor, Tensor]:  # fmt: skip
     """Return this rank's sums of `grad` and of `grad * centred`, and the gradients of weight and bias."""
     total = grad.sum(_all_but_channels(batch), dtype=mean.dtype)
     centred = batch - _per_channel(mean, batch)
@@ -73,15 +61,9 @@ def batch_norm_backward_reduce(
 
 
 def batch_norm_backward(
-    grad: Tensor,
-    batch: Tensor,
-    mean: Tensor,
-    inverse: Tensor,
-    weight: Tensor | None,
-    total: Tensor,
-    weighted: Tensor,
+    grad: Tensor, batch: Tensor, mean: Tensor, inverse: Tensor, weight: Tensor | None, total: Tensor, weighted: Tensor,
     counts: Tensor,
-) -> Tensor:
+) -> Tensor:  # fmt: skip
     """Return the gradient of the batch. `total` and `weighted` add up `batch_norm_backward_reduce` over all ranks."""
     count = counts.sum()
     centred = batch - _per_channel(mean, batch)

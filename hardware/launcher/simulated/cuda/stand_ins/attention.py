@@ -29,8 +29,8 @@ def options(
 def refuse_given(instead: str, **arguments: Any) -> None:
     """Refuse the first of these unsupported arguments that is neither None nor 0. `instead` says what to do."""
     for name, value in arguments.items():
-        if isinstance(value, Tensor) or value:
-            refused(f"flash_attn's argument {name}", instead)()
+        if isinstance(value, Tensor) or value:  # a tensor has no single truth value
+            refused(f"flash_attn's argument {name}", instead)()  # `refused` returns a function that raises
 
 
 def attend(
@@ -51,14 +51,15 @@ def attend_to_cache(
     """Append `key` and `value` to the cache `keys`, `values`. Return the output and log-sum-exp of attention over it.
 
     Args:
-        entries: the entry of the cache for each sample.
-        pages: the entries of a paged cache for each sample.
+        lengths: the number of tokens that the cache already holds, for each sample or for all.
+        entries: for each sample, its index in the cache's batch dimension (flash_attn's `cache_batch_idx`).
+        pages: for each sample, the indices of its pages in a paged cache (flash_attn's `block_table`).
     """
     _check_tensors(query, keys, values, chosen.version, dims=4)
     if isinstance(lengths, int):
         lengths = torch.full((len(query),), lengths, dtype=torch.int32, device=query.device)
     _check_integers(cache_seqlens=lengths, cache_batch_idx=entries, block_table=pages)
-    if entries is not None:
+    if entries is not None:  # the operator takes only `pages`, so an entry of a cache without pages becomes one page
         pages = entries[:, None] if pages is None else pages[entries]
     with torch.no_grad():
         return flash.CACHED(query, keys, values, key, value, lengths, pages, *chosen)
@@ -68,6 +69,7 @@ def _check_tensors(query: Tensor, key: Tensor, value: Tensor, version: int, dims
     """Raise flash_attn's errors for tensors that its kernels do not take. Otherwise note that a stand-in ran."""
     if version == 3 and query.dtype == torch.float8_e4m3fn:
         refused("FlashAttention-3 in float8", "pass bfloat16")()
+    values_fit_keys = key.shape[:-1] == value.shape[:-1] and (version == 3 or key.size(-1) == value.size(-1))
     rules = {  # the message of each error, and the condition that avoids it
         "FlashAttention only support fp16 and bf16 data type": query.dtype in (torch.float16, torch.bfloat16),
         "query, key and value must have the same dtype": query.dtype == key.dtype == value.dtype,
@@ -76,8 +78,7 @@ def _check_tensors(query: Tensor, key: Tensor, value: Tensor, version: int, dims
         f"FlashAttention only supports head dimension at most {_MOST_FEATURES}": query.size(-1) <= _MOST_FEATURES,
         "Number of heads in key/value must divide number of heads in query": query.size(-2) % key.size(-2) == 0,
         "key must have the head dimension of query": key.size(-1) == query.size(-1),
-        "value must have the shape of key": key.shape[:-1] == value.shape[:-1]
-        and (version == 3 or key.size(-1) == value.size(-1)),
+        "value must have the shape of key": values_fit_keys,
     }
     for rule, holds in rules.items():
         if not holds:
@@ -94,7 +95,7 @@ def _check_integers(**tensors: Tensor | None) -> None:
 class _Function(torch.autograd.Function):
     @staticmethod
     def forward(ctx: Any, *inputs: Tensor | flash.Options | None) -> tuple[Tensor, Tensor]:
-        *tensors, ctx.options = inputs
+        *tensors, ctx.options = inputs  # query, key, value, starts, key_starts, key_lengths; only three get gradients
         output, sums, seed = flash.FORWARD(*tensors, *ctx.options)
         ctx.save_for_backward(*tensors, output, sums, seed)
         ctx.mark_non_differentiable(sums)

@@ -106,7 +106,8 @@ class RMSNorm(torch.nn.Module):
         self, x: Tensor, residual: Tensor | None = None, prenorm: bool = False, residual_in_fp32: bool = False
     ) -> Tensor | tuple[Tensor, Tensor]:
         """Return the norm of x, after the residual is added."""
+        dropout_p = self.dropout_p if self.training else 0.0
         return rms_norm_fn(
-            x, self.weight, None, residual, eps=self.eps, dropout_p=self.dropout_p * self.training, prenorm=prenorm,
+            x, self.weight, None, residual, eps=self.eps, dropout_p=dropout_p, prenorm=prenorm,
             residual_in_fp32=residual_in_fp32, zero_centered_weight=self.zero_centered_weight,
         )

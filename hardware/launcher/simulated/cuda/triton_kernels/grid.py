@@ -28,7 +28,7 @@ from harness.environment.torch_private import FakeTensor, _disable_current_modes
 
 _FEWEST = 8  # the number of programs in a sample if they all do the same work
 _MOST = 64  # the number of programs in any other sample
-_STEPS = (0.6180339887, 0.4142135624, 0.7320508076)  # irrational, so that samples are even and follow no period
+_STEPS = (0.6180339887, 0.4142135624, 0.7320508076)  # strides along the axes; irrational, so samples follow no period
 _builder = Builder()
 _builder.install()
 source.patch_language()
@@ -93,7 +93,7 @@ def _run_programs(
 ) -> float:
     """Run all programs of a grid, or a sample if there are no values, and return the seconds of the whole launch."""
     key = None if traffic.has_values else (function, sizes, _make_key(tuple(bound.arguments.values()), traffic))
-    if key is not None and key in _sampled:
+    if key is not None and key in _sampled:  # an equal launch has run before: take over its time and its writes
         for region, written_bytes in zip(traffic.regions, _sampled[key].written_bytes, strict=True):
             region.written_bytes = written_bytes
         traffic.mark_results()
@@ -101,23 +101,25 @@ def _run_programs(
     _builder.begin(traffic)
     _builder.set_grid_dim(*sizes)
     program = source.rewritten(function)
-    count = 0
+    num_run = 0
     parameters = bound.signature.parameters
     arguments = {name: _convert_argument(value, parameters[name].annotation) for name, value in bound.arguments.items()}
     runs_all = traffic.has_values or prod(sizes) <= _MOST
     try:
-        for index in product(*map(range, sizes)) if runs_all else _sample_programs(sizes):
+        indices = product(*map(range, sizes)) if runs_all else _sample_programs(sizes)
+        for index in indices:
             _builder.set_grid_idx(*index)
             program(**arguments)
-            count += 1
-        run_s = _time_launch_s(roofline, prod(sizes), scale=prod(sizes) / count)
-        if not runs_all:  # the first or the last program may store a result that no other does
+            num_run += 1
+        run_s = _time_launch_s(roofline, prod(sizes), scale=prod(sizes) / num_run)
+        if not runs_all:  # only to learn which tensors are written: the first or the last program may write others
             for index in ((0, 0, 0), tuple(size - 1 for size in sizes)):
                 _builder.set_grid_idx(*index)
                 program(**arguments)
     finally:
-        _builder.grid_idx = None
-    if key is not None and not _builder.reads_integers:  # loaded integers may change the work, and the key lacks them
+        _builder.grid_idx = None  # tells `call` that no kernel is running
+    # Loaded integers, such as the lengths of sequences, may change the work. The key lacks them, so it is not cached.
+    if key is not None and not _builder.reads_integers:
         _sampled[key] = _Sampled(run_s, [region.written_bytes for region in traffic.regions])
     traffic.mark_results()
     return run_s
@@ -127,15 +129,15 @@ def _make_key(argument: Any, traffic: Traffic) -> Any:
     """Return what the work of a launch may depend on. Floats, such as a learning rate, are taken not to change it."""
     if isinstance(argument, torch.Tensor):
         begin = argument.untyped_storage().data_ptr()
-        number, region = next(pair for pair in enumerate(traffic.regions) if pair[1].begin == begin)
-        return argument.dtype, argument.shape, argument.stride(), number, region.state
+        number = [region.begin for region in traffic.regions].index(begin)  # shows which arguments share a storage
+        return argument.dtype, argument.shape, argument.stride(), number, traffic.regions[number].state
     if isinstance(argument, TensorWrapper):
         return argument.dtype, _make_key(argument.base, traffic)
     if isinstance(argument, TensorDescriptor):
         return _make_key((argument.base, argument.shape, argument.strides, argument.block_shape), traffic)
     if isinstance(argument, tuple | list):
         return tuple(_make_key(member, traffic) for member in argument)
-    return bool(argument) if isinstance(argument, float) else repr(argument)
+    return bool(argument) if isinstance(argument, float) else repr(argument)  # of a float, only whether it is 0
 
 
 def _convert_argument(value: Any, annotation: Any) -> Any:
@@ -151,7 +153,10 @@ def _convert_argument(value: Any, annotation: Any) -> Any:
 
 
 def _sample_programs(sizes: tuple[int, ...]) -> Iterator[tuple[int, ...]]:
-    """Yield the indices of programs that are spread over a grid. The caller runs each before it asks for the next."""
+    """Yield the indices of programs that are spread over a grid, and stop early if the first few do equal work.
+
+    The caller runs each program before it asks for the next, so the growth of the builder's counts is its work.
+    """
     previous_total = 0
     amounts = set[float]()  # the different amounts of work, in flops plus bytes, that single programs have done
     for number in range(_MOST):
@@ -182,4 +187,5 @@ def _get_matmul_rate(roofline: Roofline, name: str) -> float:
     """Return a matmul's flops per second. A GPU without tf32 or float8 has the rate of the next wider type."""
     rates = roofline.flops_per_s
     wider = {"tf32": "float32", "float8": "float16", "bfloat16": "float32"}
-    return rates.get(roofline.matmul_precision or name) or roofline.reached(getattr(torch, wider.get(name, name)), None)
+    listed_rate = rates.get(roofline.matmul_precision or name)
+    return listed_rate or roofline.reached(getattr(torch, wider.get(name, name)), None)

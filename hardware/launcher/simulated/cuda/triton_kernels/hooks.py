@@ -14,7 +14,7 @@ from harness.environment.after_import import after_import
 from harness.environment.patching import patch
 
 _VERSIONS = ("3.7", "3.8")  # the versions of triton whose interpreters were tried
-_SHARED_KIB = {(7, 0): 96, (7, 5): 64, (8, 0): 163, (9, 0): 227, (10, 0): 227}  # a block's shared memory by capability
+_SHARED_KIB = {(7, 0): 96, (7, 5): 64, (8, 0): 163, (9, 0): 227, (10, 0): 227}  # a block's, by capability; others: 99
 _CLEARED_BYTES = 2**28  # what `do_bench` writes before each call, to clear the cache
 
 
@@ -24,23 +24,24 @@ def install(costs: Costs) -> None:
 
 
 def _patch_triton(costs: Costs, triton: Any) -> None:
-    if not hasattr(triton, "JITFunction"):  # a module of the script has this name
+    if not hasattr(triton, "JITFunction"):  # it is not the package, but a `triton.py` of the script's own
         return
 
     def run(
         kernel: Any, *arguments: object, grid: tuple[int, ...] | Callable, warmup: bool, **kwargs: object
     ) -> _Compiled:
-        if not warmup:
+        if not warmup:  # a warm-up would only compile the kernel
             _import_grid(triton).launch(costs, kernel, grid, arguments, kwargs)
         return _Compiled()
 
-    def bind(function: Any, owner: object, kind: type | None = None) -> Any:  # makes `x.sum()` pass the tensor x
+    def bind(function: Any, owner: object, kind: type | None = None) -> Any:
+        """Bind a Triton function that is a tensor's method, as Python would, so that `x.sum()` calls `sum(x)`."""
         return MethodType(function, owner) if isinstance(owner, triton.language.core.base_value) else function
 
-    def replace_in(kind: Any) -> None:
-        patch(kind, "run", run)
-        patch(kind, "__get__", bind, may_be_missing=True)  # triton's functions are no descriptors
-        patch(kind, "__call__", lambda function, *args, **kwargs: _import_grid(triton).call(function, args, kwargs))
+    def replace_in(kernel_class: Any) -> None:
+        patch(kernel_class, "run", run)  # `kernel[grid](...)` calls `run`; one kernel calls another by `__call__`
+        patch(kernel_class, "__get__", bind, may_be_missing=True)  # triton's classes have no `__get__` of their own
+        patch(kernel_class, "__call__", lambda kernel, *args, **kwargs: _import_grid(triton).call(kernel, args, kwargs))
 
     replace_in(triton.JITFunction)
     after_import("triton.runtime.interpreter", lambda module: replace_in(module.InterpretedFunction))
@@ -97,7 +98,8 @@ def _bench(
     fn()
     for tensor in grad_to_none or ():
         tensor.grad = None
-    costs.launch(_CLEARED_BYTES / costs.roofline.memory_bytes_per_s, ())  # the host runs ahead meanwhile
+    # `do_bench` first clears the GPU's cache. Meanwhile the host issues the kernels of `fn`, which hides their launch.
+    costs.launch(_CLEARED_BYTES / costs.roofline.memory_bytes_per_s, ())
     start.record()
     fn()
     end.record()

@@ -15,7 +15,7 @@ _SAME = (  # the functions that have the same name in libdevice and in torch
 _FUNCTIONS: dict[str, Callable[..., torch.Tensor]] = {
     **{name: getattr(torch, name) for name in _SAME.split()},
     **dict.fromkeys(("rint", "llrint", "nearbyint", "float2int_rn"), torch.round),
-    **dict.fromkeys(("round", "llround"), lambda x: (x.abs() + 0.5).floor().copysign(x)),
+    **dict.fromkeys(("round", "llround"), lambda x: (x.abs() + 0.5).floor().copysign(x)),  # ties go away from zero
     **dict.fromkeys(("finite", "isfinite"), torch.isfinite),
     **dict.fromkeys(("divide", "fdivide", "div_rn"), torch.div),
     "add_rn": torch.add,
@@ -36,9 +36,10 @@ _FUNCTIONS: dict[str, Callable[..., torch.Tensor]] = {
 def computed(symbol: str, arguments: Sequence[np.ndarray]) -> np.ndarray:
     """Return the values of a function, given its symbol, such as `__nv_tanhf` or `__nv_fdiv_rn`."""
     name = re.sub(r"^__nv_(fast_)?", "", symbol)
-    untyped = name, name[:-1] if name.endswith(("f", "d")) else name  # a last or first f or d may mean float or double
-    unprefixed = [spelling[1:] for spelling in untyped if spelling.startswith(("f", "d"))]
-    for candidate in (*untyped, *unprefixed):
+    # An f (float) or d (double) at either end may give the type, as in `tanhf`, or belong to the name, as in `erf`.
+    spellings = [name, name[:-1] if name.endswith(("f", "d")) else name]
+    spellings += [spelling[1:] for spelling in spellings if spelling.startswith(("f", "d"))]
+    for candidate in spellings:
         if candidate in _FUNCTIONS:
             tensors = [torch.from_numpy(np.array(array, np.float64)) for array in arguments]
             return _FUNCTIONS[candidate](*tensors).numpy()

@@ -22,12 +22,12 @@ from harness.environment.patching import patch
 
 def patch_language() -> None:
     """Let the functions of `triton.language` compute with the interpreter, permanently."""
-    if pointer := getattr(tl.core, "_block_ptr", None):  # since triton 3.8, whose interpreter leaves this method out
-        advance = pointer.advance
+    if pointer := getattr(tl.core, "_block_ptr", None):  # since triton 3.8, whose interpreter omits its `advance`
+        advance = pointer.advance  # like each builtin, it computes with whatever it gets as `_semantic`
         patch(pointer, "advance", lambda block, offsets, _semantic=None: advance(block, offsets, _semantic=semantic))
     # `_patch_lang` patches the modules that it finds among a function's globals, so we pass a dummy function.
     interpreter._patch_lang(FunctionType((lambda: None).__code__, {"tl": tl, "core": tl.core}))
-    patch(cuda, "gdc_wait", lambda: None)  # kernels run one after the other
+    patch(cuda, "gdc_wait", lambda: None)  # these two order overlapping kernels, and here kernels never overlap
     patch(cuda, "gdc_launch_dependents", lambda: None)
     for module in (cuda, cuda.libdevice, libdevice):
         interpreted = {name: _bind_to_interpreter(value) for name, value in vars(module).items()}
@@ -40,7 +40,7 @@ def _bind_to_interpreter(target: Any) -> Any:
     """Return a function of Triton's language in the form that the interpreter can run, and anything else as it is."""
     if not isinstance(target, FunctionType):
         return target
-    if target.__module__ == libdevice.__name__:  # these are empty; the compiler takes CUDA's function of that name
+    if target.__module__ == libdevice.__name__:  # a stub without a body, for which the compiler takes CUDA's version
         return _bind_to_interpreter(getattr(cuda.libdevice, target.__name__, None))
     if target.__module__ == f"{cuda.__name__}.gdc":  # `patch_language` has replaced these by functions that do nothing
         return getattr(cuda, target.__name__)
@@ -77,8 +77,8 @@ class _Rewriter(ast.NodeTransformer):
         return node
 
     def visit_BoolOp(self, node: ast.BoolOp) -> ast.AST:
-        no_arguments = ast.arguments([], [], None, [], [], None, [])
-        lazy_operands = [ast.Lambda(no_arguments, self.visit(operand)) for operand in node.values]
+        no_arguments = ast.arguments(posonlyargs=[], args=[], kwonlyargs=[], kw_defaults=[], defaults=[])
+        lazy_operands = [ast.Lambda(no_arguments, self.visit(operand)) for operand in node.values]  # `lambda: operand`
         return _make_helper_call("logical", ast.Constant(isinstance(node.op, ast.Or)), *lazy_operands)
 
     def visit_UnaryOp(self, node: ast.UnaryOp) -> ast.AST:
@@ -88,7 +88,7 @@ class _Rewriter(ast.NodeTransformer):
 
     def visit_For(self, node: ast.For) -> ast.AST:
         if isinstance(node.iter, ast.Call) and ast.unparse(node.iter.func).rpartition(".")[2] == "range":
-            node.iter.func = _make_helper_call("range").func
+            node.iter.func = ast.Name("_twinclock_range", ast.Load())  # replaces both `range` and `tl.range`
         return self.generic_visit(node)
 
 
@@ -98,7 +98,7 @@ def _apply_logical(is_or: bool, *operands: Callable[[], Any]) -> Any:
     for operand in operands:
         if isinstance(value := operand(), tl.tensor):
             tensors.append(value)
-        elif bool(value) == is_or:
+        elif bool(value) == is_or:  # a true constant decides an `or`, and a false one decides an `and`
             return value
     combine = semantic.logical_or if is_or else semantic.logical_and
     return reduce(combine, tensors) if tensors else value
@@ -112,13 +112,13 @@ def _make_range(arg1: Any, arg2: Any = None, step: Any = None, *hints: Any, **na
     return (semantic.scalar_constant(index, dtype) for index in range(*bounds))
 
 
-def _find_extreme(builtin: Callable, name: str, *operands: Any) -> Any:
+def _find_extreme(builtin: Callable, tl_name: str, *operands: Any) -> Any:
     has_tensors = any(isinstance(operand, tl.tensor) for operand in operands)
-    return reduce(getattr(tl, name), operands) if has_tensors else builtin(*operands)
+    return reduce(getattr(tl, tl_name), operands) if has_tensors else builtin(*operands)
 
 
-_BUILTINS: dict[str, Any] = {
-    "_twinclock_assigned": lambda value: semantic.to_tensor(value, False),
+_BUILTINS: dict[str, Any] = {  # the extra globals of a rewritten kernel
+    "_twinclock_assigned": lambda value: semantic.to_tensor(value, False),  # False: other types pass unchanged
     "_twinclock_logical": _apply_logical,
     "_twinclock_not": lambda value: value == 0 if isinstance(value, tl.tensor) else not value,
     "_twinclock_range": _make_range,

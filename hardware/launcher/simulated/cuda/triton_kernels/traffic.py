@@ -36,13 +36,13 @@ class Region:
 
     @property
     def state(self) -> int:
-        """The state of its values under `--fake`."""
+        """Whether its values are true, made up or never written under `--fake`; see `fake/values.py`."""
         return values.TRUE if self.tensor is None else values.state(self.tensor)
 
     def moved_bytes(self, scale: float) -> float:
         """Return the bytes to and from memory for `scale` times the counted work. A byte counts once each way."""
-        distinct = max(self.given_bytes, self.highest - self.lowest)
-        return min(scale * self.read_bytes, distinct) + min(scale * self.written_bytes, distinct)
+        distinct_bytes = max(self.given_bytes, self.highest - self.lowest)  # a sample may not touch all of the tensor
+        return min(scale * self.read_bytes, distinct_bytes) + min(scale * self.written_bytes, distinct_bytes)
 
 
 class Traffic:
@@ -57,10 +57,11 @@ class Traffic:
     def __init__(self, tensors: Iterable[torch.Tensor]) -> None:
         by_address: dict[int, Region] = {}
         for tensor in tensors:
-            begin = (storage := tensor.untyped_storage()).data_ptr()
+            storage = tensor.untyped_storage()
+            begin = storage.data_ptr()
             region = by_address.setdefault(begin, Region(tensor, begin, begin + storage.nbytes()))
             region.given_bytes = max(region.given_bytes, min(tensor.nbytes, storage.nbytes()))
-        self.regions = [*by_address.values(), Region(None, 0, 2**64)]
+        self.regions = [*by_address.values(), Region(tensor=None, begin=0, end=2**64)]
         self.makes_pointers = False
         self.has_values = all(region.state != values.UNWRITTEN for region in self.regions)
 
@@ -77,7 +78,7 @@ class Traffic:
         lowest = int(active.min())
         highest = int(active.max()) + size
         region = next(region for region in self.regions if region.begin <= lowest and highest <= region.end)
-        if region is elsewhere and not self.makes_pointers:
+        if region is elsewhere and not self.makes_pointers:  # the access spans several arguments, or is out of bounds
             return self._touch_inside(addresses, mask, size, writes)
         region.lowest, region.highest = min(region.lowest, lowest), max(region.highest, highest)
         region.read_bytes += 0 if writes else active.size * size
@@ -88,8 +89,8 @@ class Traffic:
         self, addresses: np.ndarray, mask: np.ndarray, size: int, writes: bool
     ) -> tuple[Region, np.ndarray]:
         """Count an access that no single storage holds. Stray addresses are masked, since they would crash the rank."""
-        parts = [mask & (region.begin <= addresses) & (addresses + size <= region.end) for region in self.regions[:-1]]
-        inside = np.logical_or.reduce([np.zeros_like(mask), *parts])
+        masks = [mask & (region.begin <= addresses) & (addresses + size <= region.end) for region in self.regions[:-1]]
+        inside = np.logical_or.reduce([np.zeros_like(mask), *masks])  # their union; all False if there is no region
         if self.has_values and (inside != mask).any():
             if writes:
                 raise torch.AcceleratorError(
@@ -97,8 +98,9 @@ class Traffic:
                     "tensors: check its mask)"
                 )
             note("a Triton kernel loaded from outside its tensors, and got zeros where a GPU gives any values")
-        touched = [self.touch(addresses, part, size, writes)[0] for part in parts if part.any()]
-        return max(touched, key=lambda region: region.state, default=self.regions[-1]), inside
+        touched = [self.touch(addresses, region_mask, size, writes)[0] for region_mask in masks if region_mask.any()]
+        least_true_region = max(touched, key=lambda region: region.state, default=self.regions[-1])
+        return least_true_region, inside
 
     def mark_results(self) -> None:
         """If the kernel has been given fake tensors to read, mark those that it has written as fake too."""
