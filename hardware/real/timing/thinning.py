@@ -7,8 +7,8 @@ Windows begin at the multiples of a period, on the clock that all ranks share. A
 too many rows. So all logs of all ranks are complete within the windows of the longest period, without any agreement.
 The fractions of time in each activity then come from some thousand windows, which leaves a standard error below 0.01.
 
-The last operation that starts in a gap stays too, so that other ranks know in which gap the dropped ones started.
-Among messages, the last one of each route stays. Rank 0 collects a few megabytes from each rank at the end.
+Of the operations that start in a gap, the last one stays too. Other ranks can then tell in which gap a dropped one has
+started. Among messages, the last one of each route stays. Rank 0 collects a few megabytes from each rank at the end.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -46,12 +46,12 @@ class Thinner:
         Args:
             spans_s: begin and end of each row on the common clock, shape (rows, 2); infinite if still to come.
             num_first: this many rows stay in any case, for the timeline.
-            routes: a number for the route of each row, if the rows are messages.
+            routes: if the rows are messages, a number for each row's route: its group, tag, sender and receiver.
         """
         known_s = spans_s[np.isfinite(spans_s)]
-        longest_s = np.ptp(known_s) / FEWEST_WINDOWS if len(known_s) else 0.0  # the longest period that is allowed
+        longest_period_s = np.ptp(known_s) / FEWEST_WINDOWS if len(known_s) else 0.0
         stays = self._find_needed(spans_s, routes)
-        while stays.sum() > KEPT_ROWS and 2 * self.period_s <= longest_s:
+        while stays.sum() > KEPT_ROWS and 2 * self.period_s <= longest_period_s:
             self.period_s *= 2
             stays = self._find_needed(spans_s, routes)
         stays[:num_first] = True
@@ -61,7 +61,10 @@ class Thinner:
 
     def _find_needed(self, spans_s: np.ndarray, routes: np.ndarray | None) -> np.ndarray:
         """Return which rows touch a window, are the last to begin in their gap, or have not ended."""
-        next_window = np.floor((spans_s[:, 0] - WINDOW_S) / self.period_s) + 1  # the first that ends after a row begins
+        # Window k begins at k * period_s. For each row, find the first window that ends after the row has begun.
+        next_window = np.floor((spans_s[:, 0] - WINDOW_S) / self.period_s) + 1
+        window_begin_s = next_window * self.period_s
+        touches_window = spans_s.max(axis=1) >= window_begin_s  # also true for a row whose end is still infinite
 
         # Compare each row with the following one. Messages are sorted by route, so that each route keeps a last row.
         order = np.arange(len(spans_s)) if routes is None else np.argsort(routes, kind="stable")
@@ -69,10 +72,10 @@ class Thinner:
         following = order[1:]
         is_last = np.ones(len(spans_s), bool)
         is_last[rows] = next_window[rows] != next_window[following]  # the following row begins after that window
-        is_last[rows] |= spans_s[following, 0] >= next_window[rows] * self.period_s  # or it begins inside that window
+        is_last[rows] |= spans_s[following, 0] >= window_begin_s[rows]  # or it begins inside that window
         if routes is not None:
             is_last[rows] |= routes[rows] != routes[following]
-        return is_last | (spans_s.max(axis=1) >= next_window * self.period_s)
+        return is_last | touches_window
 
 
 @dataclass(frozen=True)

@@ -37,9 +37,7 @@ NAMES = {  # the names of operations, by the library's name if that differs
 def write(path: Path, ledgers: Sequence[Ledger], clock: RunClock, names: Sequence[str]) -> Written:
     """Write the timeline of all ranks to a file; see `hardware.timeline.write`.
 
-    Args:
-        ledgers: the ledgers by rank, with details; their host times are of one clock.
-        names: the names of the ranks.
+    `ledgers` and `names` are by rank. The ledgers have details, and their host times are of one clock.
     """
     ranks = [Recorded(ledger, clock) for ledger in ledgers]
     workers = zip(names, ranks, _match_exchanges(ranks), strict=True)
@@ -82,9 +80,10 @@ def _find_known_until_s(recorded: Recorded, steps_s: np.ndarray, computing: np.n
     """Return the time up to which the worker's timeline is complete: the start of the first event that it lacks."""
     details = recorded.ledger.details
     assert details is not None
+    # The timeline has only the first rows of each table, which `details` describes. Collect the starts of the others.
     lost_starts_s = [recorded.waits[len(details.waits) :, 0], recorded.messages[len(details.messages) :, STARTED]]
     lost_starts_s += [table[len(details.collectives[name]) :, STARTED] for name, table in recorded.collectives.items()]
-    # Steps and kernels beyond the limit have no times at all. So a full list counts as complete up to its last entry.
+    # At most `details.kept` steps and kernels have times. If a list is that long, later ones may be missing.
     capped_s = [steps_s] if details.kernels is None else [steps_s, computing[:, 0]]
     lost_starts_s += [times_s[-1:] for times_s in capped_s if len(times_s) == details.kept]
     if recorded.ledger.thinned is not None:
@@ -114,7 +113,8 @@ def _describe_exchange(call: Call, number: int, came_s: float, last_s: float, en
     A rank may be done before `last_s`. The root of a broadcast then counts as having waited, but a sender does not.
     """
     name, size_bytes, *route = call  # only a message has a route
-    begin_s = came_s if route and end_s <= last_s else min(last_s, end_s)
+    is_early_send = bool(route) and end_s <= last_s  # it has ended before its receive was called
+    begin_s = came_s if is_early_send else min(last_s, end_s)
     return Exchanged(NAMES.get(name, str(name)), number, size_bytes, came_s, begin_s, end_s)
 
 
@@ -129,7 +129,8 @@ def _list_parts(rank: int, recorded: Recorded) -> Iterator[tuple[Hashable, Call,
     passed: Counter[Hashable] = Counter()  # the number of messages on each route so far
     for call, times_s in zip(details.messages, recorded.messages[: len(details.messages)].tolist(), strict=True):
         _, _, group, tag, source, target = call
-        route = group, tag, source, target, rank if source == ANYONE else None  # an unknown sender matches no send
+        lone_receiver = rank if source == ANYONE else None  # keeps a receive from an unknown sender without a partner
+        route = group, tag, source, target, lone_receiver
         yield (*route, passed[route]), call, times_s[STARTED], _find_end_s(times_s)
         passed[route] += 1
 
@@ -137,6 +138,7 @@ def _list_parts(rank: int, recorded: Recorded) -> Iterator[tuple[Hashable, Call,
 def _find_end_s(times_s: Sequence[float]) -> float:
     """Return when an operation completed, or when it released a worker that was waiting for it."""
     started_s, blocked_s, released_s, completed_s = times_s
-    if isnan(completed_s):
+    if isnan(completed_s):  # nan is a time that was not recorded, so use the latest one that was
         return started_s if isnan(released_s) else released_s
-    return released_s if blocked_s < completed_s else completed_s
+    was_worker_waiting = blocked_s < completed_s
+    return released_s if was_worker_waiting else completed_s

@@ -17,14 +17,11 @@ from hardware.timeline import DATA, LOCK, MEETING
 class Waits:
     """The waits of one worker.
 
-    Create it in the thread that trains; waits of background activities are ignored, as they do not block the
-    worker.
-
-    Args:
-        names_kept: how many waits are recorded by name, for a timeline.
+    Create it in the thread that trains. Waits of background activities are ignored, as they do not block the worker.
+    A `Stopwatch` times the waits for data. On a GPU its readings are not host times, so they are converted later.
 
     Attributes:
-        names: the names of the first waits.
+        names: the names of the first `names_kept` waits, for a timeline.
         data_cpu_s: the CPU time that the worker has spent on reading data.
         to_common_clock: converts host times to the clock that all ranks share.
     """
@@ -64,7 +61,7 @@ class Waits:
         """Record a wait for data. A GPU's stopwatch counts only the time in which the GPU has run out of work."""
         if stopwatch is not self._stopwatch:
             self._stopwatch = stopwatch
-            stopwatch.keep_readings(lambda: [self._times])
+            stopwatch.keep_readings(lambda: [self._times])  # a GPU's stopwatch forgets old readings that nobody lists
         begin = stopwatch.now()
         begin_cpu_s = read_cpu_time()
         yield
@@ -72,7 +69,7 @@ class Waits:
         self._add(DATA, begin, stopwatch.now())
 
     def table(self, stopwatch: Stopwatch | None = None) -> np.ndarray:
-        """Return the host times of begin and end in seconds, shape (waits, 2), given the stopwatch of `for_data`."""
+        """Return the begin and end of each wait, shape (waits, 2). `stopwatch` converts its readings to host times."""
         table = np.array(self._times).reshape(-1, 2)
         is_for_data = self.is_for_data()
         if stopwatch is not None:
@@ -93,9 +90,10 @@ class Waits:
                 self._thin_rows()
 
     def _thin_rows(self) -> None:
+        """Drop the waits that `thinner` does not choose by their host times. The others stay as they were recorded."""
         is_for_data = self.is_for_data()
         spans_s = self.table()
-        spans_s[is_for_data] = self._stopwatch.peek_seconds(spans_s[is_for_data])
-        stays = self.thinner.choose_rows(self.to_common_clock(spans_s), self._names_kept)
+        spans_s[is_for_data] = self._stopwatch.peek_seconds(spans_s[is_for_data])  # does not wait for the GPU
+        stays = self.thinner.choose_rows(self.to_common_clock(spans_s), num_first=self._names_kept)
         self._times = array("d", self.table()[stays].tobytes())
         self._is_for_data = array("b", is_for_data[stays].tobytes())

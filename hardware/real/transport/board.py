@@ -17,11 +17,12 @@ from hardware.real.transport.doorbells import Doorbells, fence
 
 SLOT_BYTES = 512 << 10
 LABEL_BYTES = 64  # a label names the collective that a rank has called, so that ranks notice if they disagree
-Wait = Callable[[], Sequence[int]]  # a collective yields one to wait; it returns the run's ranks that are still awaited
+# A collective is a generator. To wait, it yields a function that lists the ranks that it still awaits.
+Wait = Callable[[], Sequence[int]]
 
 
 def count_board_bytes(num_ranks: int) -> int:
-    """Return the size of a group's board: for each rank two slots, two labels, its count, and whether it has left."""
+    """Return a board's size. Each rank has two slots, two labels, an int64 count, and a byte that says it has left."""
     return round_up(num_ranks * (2 * SLOT_BYTES + 2 * LABEL_BYTES + 8 + 1), mmap.PAGESIZE)
 
 
@@ -31,10 +32,7 @@ def make_label(call: str) -> bytes:
 
 
 class Board:
-    """One rank's access to its group's board.
-
-    Args:
-        members: the ranks in the run, by rank in the group.
+    """One rank's access to its group's board. `members` has the ranks in the run, by rank in the group.
 
     Attributes:
         rank, size: the rank in the group, and the number of ranks.
@@ -55,15 +53,16 @@ class Board:
         # Cut the memory into the slots, the labels, each rank's count of rounds, and each rank's flag that it has left.
         view = memoryview(memory)
         slots = [view[index * SLOT_BYTES : (index + 1) * SLOT_BYTES] for index in range(2 * size)]
-        self.slots = (slots[0::2], slots[1::2])
-        self.tables = np.frombuffer(view[: 2 * size * SLOT_BYTES], np.uint8).reshape(size, 2, -1).swapaxes(0, 1)
+        self.slots = (slots[0::2], slots[1::2])  # a rank's two slots lie next to each other
+        slots_by_rank = np.frombuffer(view[: 2 * size * SLOT_BYTES], np.uint8).reshape(size, 2, SLOT_BYTES)
+        self.tables = slots_by_rank.swapaxes(0, 1)
         view = view[2 * size * SLOT_BYTES :]
-        self._labels = (view[: size * LABEL_BYTES], view[size * LABEL_BYTES : 2 * size * LABEL_BYTES])
+        self._labels = (view[: size * LABEL_BYTES], view[size * LABEL_BYTES : 2 * size * LABEL_BYTES])  # by side
         view = view[2 * size * LABEL_BYTES :]
-        self._counts = view[: 8 * size].cast("q")
+        self._counts = view[: 8 * size].cast("q")  # int64
         self._has_left = view[8 * size : 9 * size]
         self._own_labels = [labels[self.rank * LABEL_BYTES :][:LABEL_BYTES] for labels in self._labels]
-        self._label = b""
+        self._label = b""  # the label of this rank's last round
         self._round = 0
         self.next_side = 0
 
@@ -84,7 +83,7 @@ class Board:
         self.next_side = 1 - self.next_side
         self._round += 1
         self._counts[self.rank] = self._round
-        fence()
+        fence()  # without it, two ranks that arrive together could each miss the other's count, and neither would ring
         if not self.is_complete():
             return False
         self._bells.ring_all(self._others)  # only the last rank rings, so that a sleeping rank wakes once a round
@@ -96,7 +95,8 @@ class Board:
 
     def do_labels_agree(self) -> bool:
         """Return whether all ranks have called the same collective in the round that is complete."""
-        return self._labels[1 - self.next_side].tobytes() == self._label * self.size  # `arrive` has switched the side
+        last_side = 1 - self.next_side
+        return self._labels[last_side].tobytes() == self._label * self.size  # this rank's label, once for each rank
 
     def wait_for_round(self) -> Iterator[Wait]:
         """Wait until this rank's last round is complete.

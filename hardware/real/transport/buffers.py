@@ -16,12 +16,13 @@ import torch
 # Gloo has these dtypes too. It refuses most others, and a program should not depend on the transport.
 _FLOATS = {torch.float32: np.float32, torch.float64: np.float64, torch.float16: None, torch.bfloat16: None}
 _INTEGERS = {torch.int8: np.int8, torch.uint8: np.uint8, torch.int32: np.int32, torch.int64: np.int64, torch.bool: bool}
-DTYPES: dict[torch.dtype, Any] = {**_FLOATS, **_INTEGERS}  # numpy's dtype; None where it has none, or a slow one
+DTYPES: dict[torch.dtype, Any] = {**_FLOATS, **_INTEGERS}  # numpy's dtype; None if numpy lacks it or is slow with it
 _ARITHMETIC = {"SUM": "add", "PRODUCT": "multiply", "MIN": "minimum", "MAX": "maximum"}  # names in numpy and torch
 _FOR_FLOATS = _ARITHMETIC | {"AVG": "add"}
 _FOR_INTEGERS = _ARITHMETIC | {"BAND": "bitwise_and", "BOR": "bitwise_or", "BXOR": "bitwise_xor"}
 MANY_TERMS = 5  # from this number on, one call that reduces all terms is faster than a call for each
-_Memory = ctypes.c_char * (1 << 46)  # an array type larger than any tensor serves all, since a new type is slow to make
+# Making a ctypes array type is slow. So there is one type, larger than any tensor, and each view is cut to its size.
+_Memory = ctypes.c_char * (1 << 46)
 
 
 def view_address(address: int, size_bytes: int, owner: object = None) -> memoryview:
@@ -44,7 +45,8 @@ class Buffers:
         strides = [stride * tensor.itemsize for stride in tensor.stride()]
         last_offset = sum((size - 1) * stride for size, stride in zip(tensor.shape, strides, strict=True))
         memory = view_address(tensor.data_ptr(), last_offset + tensor.itemsize, tensor)
-        strided: np.ndarray = np.ndarray(tensor.shape, f"u{tensor.itemsize}", memory, strides=strides)
+        any_dtype = f"u{tensor.itemsize}"  # the elements are only copied, so unsigned integers of their size will do
+        strided: np.ndarray = np.ndarray(tensor.shape, any_dtype, memory, strides=strides)
         copy = strided.copy()
         if is_written:
             self._copies.append((strided, copy))
@@ -72,9 +74,9 @@ class Reduction:
     is_mean: bool
 
     def reduce(self, terms: Sequence[memoryview], result: memoryview) -> None:
-        """Combine terms from the first to the last. Only the first two may be the result's own memory."""
+        """Combine terms in order. The first step overwrites `result`, so only the first two may share its memory."""
         dtype = DTYPES[self.dtype]
-        if len(terms) == 1 or not result:
+        if len(terms) == 1 or not result:  # one term, or empty data: there is nothing to combine
             result[:] = terms[0]
         elif dtype is None:  # torch does the arithmetic of this dtype, unseen by dispatch modes
             with torch._C._DisableTorchDispatch(), torch._C.DisableTorchFunction():
@@ -94,9 +96,9 @@ class Reduction:
     def fold_rows(self, result: np.ndarray, rows: np.ndarray) -> None:
         """Compute the same bits as `fold(result, *rows)` in one call of numpy."""
         combine = cast("np.ufunc", self.combine)
-        if len(result) == 1:  # `reduce` would add a single column pairwise
+        if len(result) == 1:  # numpy's `reduce` would add up a single column in pairs, which rounds differently
             result[:] = combine.accumulate(rows, dtype=result.dtype)[-1]
-        else:  # the usual initial value of 0 would clear the sign of a negative zero
+        else:  # `initial=None` starts from the first row; a start from 0.0 would turn a sum of -0.0 into 0.0
             combine.reduce(rows, dtype=result.dtype, out=result, initial=None)
         if self.is_mean:
             result /= len(rows)

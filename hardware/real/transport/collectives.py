@@ -20,7 +20,8 @@ _ALIGNMENT = 64  # a cache line, which is a multiple of every element's size
 
 def takes_one_round(num_ranks: int, size_bytes: int) -> bool:
     """Return whether an all-reduce is so small that each rank reduces all of the data itself, in one round."""
-    return size_bytes <= SLOT_BYTES and (num_ranks - 2) * size_bytes <= ROUND_BYTES
+    extra_bytes = (num_ranks - 2) * size_bytes  # in one round a rank reads the data once per rank, in two rounds twice
+    return size_bytes <= SLOT_BYTES and extra_bytes <= ROUND_BYTES
 
 
 def label_all_reduce(reduction: Reduction, size_bytes: int) -> bytes:
@@ -31,9 +32,8 @@ def label_all_reduce(reduction: Reduction, size_bytes: int) -> bytes:
 def all_reduce(board: Board, data: memoryview, reduction: Reduction) -> Steps:
     """Reduce data in place.
 
-    Each rank reduces all of a small chunk itself. Of a large chunk it reduces one part, and gathers the others in a
-    second round: it then reads the chunk twice, and not once for each rank. All write their parts into the slot of
-    rank 0, so that one copy gathers them.
+    A small chunk takes one round, after which every rank reduces the chunks of all ranks itself. A large chunk takes
+    two, like a reduce-scatter and an all-gather: each rank reduces only one part, and then copies the other parts.
     """
     if board.size == 1:
         return
@@ -42,7 +42,7 @@ def all_reduce(board: Board, data: memoryview, reduction: Reduction) -> Steps:
         chunk = data[begin : begin + SLOT_BYTES]
         length = len(chunk)
         board.get_next_slot()[:length] = chunk
-        side = board.next_side
+        side = board.next_side  # after the round, `board.tables[side]` has all chunks, shape (ranks, bytes)
         slots = yield from board.exchange(label)
         if not takes_one_round(board.size, length):
             # Reduce this rank's part into rank 0's next slot. After a second round, that slot has all parts.
@@ -56,8 +56,8 @@ def all_reduce(board: Board, data: memoryview, reduction: Reduction) -> Steps:
             reduction.reduce_rows(board.tables[side, :, :length], chunk)
         else:
             terms = [slot[:length] for slot in slots]
-            if board.rank < 2:  # only the first two terms may be the result's own memory
-                terms[board.rank] = chunk  # an update in place touches less memory
+            if board.rank < 2:  # the first step overwrites `chunk`, so it can serve only as the first or second term
+                terms[board.rank] = chunk  # it equals this rank's slot, and an update in place touches less memory
             reduction.reduce(terms, chunk)
 
 
@@ -92,10 +92,10 @@ def broadcast(messages: Messages, channel: Channel, ranks: Sequence[int], place:
     """Pass data down a binomial tree of messages. As with gloo, a rank waits only for its parent and its children.
 
     Args:
-        ranks: the group's ranks in the run, from the root on.
-        place: this rank's index among them.
+        ranks: the group's ranks in the run, rotated so that the root is first.
+        place: this rank's index in `ranks`.
     """
-    # A rank's parent has its index without the highest bit. So rank 1 gets the data from 0, and sends it to 3, 5, 9...
+    # Clearing the highest bit of an index gives its parent. So 1 gets the data from 0, and sends it to 3, 5, 9...
     level = place.bit_length()
     if place > 0:
         receive = Message(data, ranks[place - 2 ** (level - 1)], channel)

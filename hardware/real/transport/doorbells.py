@@ -1,7 +1,7 @@
 """Lets ranks tell each other that there is something new, and sleep until then (futex(2)).
 
-A rank that rings writes NEWS and then reads whether the other one sleeps. A rank that goes to sleep writes that it does
-and then reads NEWS. With a fence between the write and the read, at least one of them sees the other's write.
+No ring may be lost. A rank that rings sets the other rank's NEWS, and then reads its ASLEEP. A rank that goes to sleep
+sets its ASLEEP, and then reads its NEWS. Both have a fence in between, so at least one sees what the other has written.
 """
 
 import ctypes
@@ -10,13 +10,13 @@ import os
 import threading
 from collections.abc import Sequence
 
-# Each rank has these 32-bit words.
+# A rank's doorbell is `WORDS` 32-bit words in shared memory. These are the indices of the words that are in use.
 NEWS = 0  # 1 if something has happened since the rank last looked
 ASLEEP = 1  # the ticket of the threads that sleep until there is news (see `announce_sleep`); 0 if none does
 NEED = 2  # when to wake the rank's progress thread, which advances operations while no other thread waits for them
 CALLED = 3  # 1 if the progress thread has been woken
 PID = 4  # the id of the rank's process
-WORDS = 32  # two cache lines, since processors fetch them in pairs
+WORDS = 32  # a doorbell fills two cache lines, since processors fetch lines in pairs
 BYTES_PER_RANK = 4 * WORDS
 
 NEVER, ON_DEMAND, AT_ONCE = range(3)  # the values of NEED: wake it never, only in `insist`, or at every ring
@@ -47,7 +47,7 @@ class Doorbells:
         self.rank = rank
         self._words = [words[owner * WORDS : (owner + 1) * WORDS] for owner in range(num_ranks)]
         self._address = ctypes.addressof(ctypes.c_char.from_buffer(memory))
-        self._rung: set[int] = set()  # the ranks that may not have noticed a ring
+        self._rung: set[int] = set()  # the ranks that this rank has rung without waking a thread; see `insist`
         self._ticket = 0
         self.own = self._words[rank]
         self.own[PID] = os.getpid()
@@ -85,10 +85,11 @@ class Doorbells:
     def announce_sleep(self) -> int:
         """Ask to be woken by the next ring, and return the ticket for `sleep`.
 
-        Tickets differ, so that a thread cannot miss a ring after which another thread has announced its own sleep.
+        The ticket is the value of ASLEEP, and the futex sleeps only while ASLEEP still has it. A ring clears ASLEEP. If
+        another thread then set it to the same value, this one would sleep through that ring. So each value is new.
         """
         if not self.own[ASLEEP]:
-            self._ticket = self._ticket % _ALL + 1
+            self._ticket = self._ticket % _ALL + 1  # counts from 1 to the largest int32, and then begins again
             self.own[ASLEEP] = self._ticket
         fence()
         return self._ticket
@@ -124,7 +125,8 @@ class Doorbells:
         return False
 
     def _wait(self, word: int, expected: int, longest_s: float) -> None:
-        timeout = _Timespec(*divmod(int(longest_s * 1e9), 10**9))
+        """Sleep until a rank wakes the waiters of this word. Return at once if the word's value is not `expected`."""
+        timeout = _Timespec(*divmod(int(longest_s * 1e9), 10**9))  # seconds and nanoseconds
         _libc.syscall(_FUTEX, self._locate(self.rank, word), _WAIT, expected, timeout)
 
     def _locate(self, rank: int, word: int) -> ctypes.c_void_p:

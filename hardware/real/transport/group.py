@@ -25,8 +25,9 @@ from hardware.real.transport.progress import Collective, Progress
 from hardware.real.transport.short_sum import ShortSum
 
 BROADCAST_TAG = -1  # users' tags are not negative
-Plan = tuple[Steps, list[Tensor]] | None  # a collective's algorithm and its outputs; None if gloo is to run it
-_DONE = Collective(0, iter(()), 0.0)  # stands for all collectives that have ended without entering a queue
+# `Steps` is a generator that runs a collective, and yields whenever it must wait for other ranks.
+Plan = tuple[Steps, list[Tensor]] | None  # a collective's steps and its outputs; None if gloo is to run it
+_DONE = Collective(group=0, steps=iter(()), timeout_s=0.0)  # stands for any collective that has ended at once
 _DONE.finish()
 
 
@@ -44,7 +45,7 @@ class SharedGroup:
         self._rank = gloo.rank()
         self._size = gloo.size()
 
-        # Rank 0 allocates the group's board. All ranks learn its offset, and each other's ranks in the run.
+        # Rank 0 allocates the group's `Board`. All ranks learn its offset, and each other's ranks in the run.
         size_bytes = count_board_bytes(self._size)
         offset = _allocate_board(progress, size_bytes) if self._rank == 0 else 0
         table = torch.zeros(self._size, 2, dtype=torch.int64, device="cpu")  # (ranks, rank in the run and offset)
@@ -52,7 +53,8 @@ class SharedGroup:
         self._members, offsets = table.T.tolist()
         self._number = offsets[0]  # identifies the group, since no other group of the run has this offset
         self._board = Board(progress.segment.map(size_bytes, offsets[0]), progress.bells, self._members)
-        self._find_short_sum = lru_cache(64)(partial(_prepare_short_sum, self._board))  # steps reuse the same tensors
+        # Training reduces the same tensors at every step, so each tensor's `ShortSum` is prepared only once.
+        self._find_short_sum = lru_cache(maxsize=64)(partial(_prepare_short_sum, self._board))
         self._in_gloo: set[object] = set()  # a token for each of the group's collectives that gloo is running
 
     def start_message(self, sends: bool, tensors: list[Tensor], peer: int | None, tag: int) -> Handle | None:
@@ -108,30 +110,28 @@ class SharedGroup:
         with self._progress.lock:
             if short_sum is None or not self._progress.is_ready(self._number):
                 return None
-            steps = short_sum.begin(self._progress, tensor)
-            return _DONE if steps is None else self._start_steps(steps, opts, blocks)
+            remaining_steps = short_sum.begin(self._progress, tensor)
+            return _DONE if remaining_steps is None else self._start_steps(remaining_steps, opts, blocks)
 
     def _start_steps(self, steps: Steps, opts: Any, blocks: bool) -> Collective:
         """Put a collective into its group's queue. The caller holds the lock."""
-        collective = Collective(self._number, steps, self._choose_timeout_s(opts))
+        caller_timeout_s = opts.timeout.total_seconds()  # negative unless the caller has set it
+        collective = Collective(self._number, steps, caller_timeout_s if caller_timeout_s > 0 else self._timeout_s)
         if blocks:
             self._progress.run_locked(collective)
         else:
             self._progress.start_locked(collective)
         return collective
 
-    def _choose_timeout_s(self, opts: Any) -> float:
-        caller_s = opts.timeout.total_seconds()  # negative unless the caller has set it
-        return caller_s if caller_s > 0 else self._timeout_s
-
     def _plan_barrier(self, buffers: Buffers, opts: Any) -> Plan:
         """Plan a wait for the collectives that gloo is running now (see `hold_barriers`), and then an empty round."""
         earlier = self._in_gloo.copy()
 
-        def list_awaited() -> Sequence[int]:  # a wait must name some rank, so it names this one until gloo is done
+        def wait_for_gloo() -> Sequence[int]:
+            """Return the awaited ranks. A wait ends when there are none, so name this rank until gloo is done."""
             return [self._members[self._rank]] if earlier & self._in_gloo else ()
 
-        return chain([list_awaited], self._board.exchange(make_label("barrier"))), []
+        return chain([wait_for_gloo], self._board.exchange(make_label("barrier"))), []  # a barrier has no outputs
 
     def _plan_broadcast(self, buffers: Buffers, opts: Any, tensors: list[Tensor]) -> Plan:
         root = opts.rootRank
@@ -223,13 +223,11 @@ _PLANNERS: dict[str, Callable[..., Plan]] = {
 }
 
 
-def _prepare_short_sum(
-    board: Board, address: int, size_bytes: int, dtype: torch.dtype, operator: Any
-) -> ShortSum | None:
+def _prepare_short_sum(board: Board, address: int, size_bytes: int, dtype: torch.dtype, op: Any) -> ShortSum | None:
     """Return the shortcut for the memory at an address; None unless one round and numpy can do its all-reduce."""
-    reduction = find_reduction(operator, dtype)
+    reduction = find_reduction(op, dtype)
     is_short = board.size > 1 and size_bytes > 0 and collectives.takes_one_round(board.size, size_bytes)
-    if is_short and reduction and DTYPES[dtype]:
+    if is_short and reduction is not None and DTYPES[dtype] is not None:
         return ShortSum(board, address, size_bytes, reduction)
     return None
 

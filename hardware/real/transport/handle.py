@@ -13,7 +13,7 @@ from hardware.real.transport.progress import SPIN_S, Progress, describe_timeout
 
 
 class Handle:
-    """Waits for an operation. It is no `Work`, which is slow to create: `MeteredWork` wraps it for torch.
+    """Waits for an operation. It does not subclass torch's `Work`, which is slow to create; `MeteredWork` wraps it.
 
     Args:
         outputs: the tensors that the operation writes.
@@ -21,7 +21,7 @@ class Handle:
     """
 
     _future: torch.futures.Future | None = None
-    _trigger: torch.futures.Future | None = None  # completes the future; None once a thread has taken it
+    _trigger: torch.futures.Future | None = None  # setting its result completes `_future`; None once that is under way
 
     def __init__(
         self, progress: Progress, operation: Operation, outputs: list[torch.Tensor], members: Sequence[int]
@@ -79,7 +79,7 @@ class Handle:
         assert isinstance(self._operation, Message)
         return self._members.index(self._operation.peer)
 
-    _source_rank = source_rank
+    _source_rank = source_rank  # torch's `recv` calls it by this name
 
     def call_when_done(self, callback: Callable[[], None]) -> None:
         """Call a function that does not block, when the operation ends or now if it has ended."""
@@ -92,10 +92,9 @@ class Handle:
     def get_future(self) -> torch.futures.Future:
         """Return a future of a collective's outputs.
 
-        The future depends on `_trigger`, which a waiting thread or a progress thread sets when the collective ends.
-
-        DDP waits for its futures in C++, at the end of the backward pass, where this thread cannot advance them. So
-        `_wait_briefly` is queued to spin for a moment just before that, which usually saves waking two threads.
+        DDP waits for its futures in C++ at the end of the backward pass, and cannot advance a collective meanwhile. A
+        progress thread would have to wake up for that, and then wake DDP's thread. To avoid both, autograd is told to
+        call `_wait_briefly` just before DDP waits, which usually ends the collective.
 
         Raises:
             RuntimeError: for a message, as with gloo.
@@ -109,19 +108,21 @@ class Handle:
         if operation.is_done and operation.error is None:
             self._future.set_result(self._outputs)
             return self._future
+        # C++ would mistake an error from `set_exception` for a result. So `_future` follows a second future, by a
+        # callback that returns the outputs or raises the error.
         self._trigger = self._future
-        self._future = self._trigger.then(lambda _: self.result())  # C++ would take `set_exception` for a result
+        self._future = self._trigger.then(lambda _: self.result())
         self.call_when_done(self._hand_future_over)
         if torch._C._current_graph_task_id() != -1 and self._progress.may_spin():  # -1 is outside of a backward pass
             torch.autograd.Variable._execution_engine.queue_callback(self._wait_briefly)
         return self._future
 
     def _wait_briefly(self) -> None:
-        """Advance the collective until a wait of `SPIN_S` brings no headway. Each step of it moves its deadline."""
+        """Advance the collective until it has ended, or has not taken a step for `SPIN_S` seconds."""
         operation = self._operation
-        deadline_s = None
-        while not operation.is_done and deadline_s != operation.deadline_s:
-            deadline_s = operation.deadline_s
+        last_deadline_s = None
+        while not operation.is_done and last_deadline_s != operation.deadline_s:  # every step sets a new deadline
+            last_deadline_s = operation.deadline_s
             self._progress.wait(operation, SPIN_S)
         if operation.is_done:
             self._complete_future()
@@ -132,6 +133,7 @@ class Handle:
             self._progress.hand_over(self._complete_future)
 
     def _complete_future(self) -> None:
+        """Complete the future if it is pending. Of several threads, only the one that takes `_trigger` does so."""
         if self._trigger is None:
             return
         with self._progress.lock:

@@ -9,12 +9,13 @@ from hardware.real.cores.segment import round_up
 from hardware.real.transport.doorbells import Doorbells, fence
 
 Note = tuple[int, ...]  # six integers, whose meaning `messages.py` defines
-_ENTRY = struct.Struct("8q")  # the time, the sender and the note: one cache line
-CAPACITY = 30  # the entries of a ring; two further lines count the entries that were written and read
-_RING_BYTES = (CAPACITY + 2) * _ENTRY.size
-_WRITTEN = CAPACITY * 8  # the indices of these counts among a ring's 64-bit words
-_READ = _WRITTEN + 8
-_SIGN = _READ + 1  # the index of the "sign": one number that the ring's reader shows to its writer; see `show_sign`
+_ENTRY = struct.Struct("8q")  # the time, the sender and the note: eight 64-bit words, which are one cache line
+CAPACITY = 30  # the entries of a ring
+_RING_BYTES = (CAPACITY + 2) * _ENTRY.size  # after the entries, the writer and the reader each have a cache line
+# These are the indices of the words in those two lines, counted from the start of the ring.
+_WRITTEN = CAPACITY * 8  # the number of entries that were ever written
+_READ = _WRITTEN + 8  # the number of entries that were ever read
+_SIGN = _READ + 1  # a number from the reader, by which `messages.py` tells the writer that a receive is posted
 
 
 def count_mail_bytes(num_ranks: int) -> int:
@@ -23,10 +24,10 @@ def count_mail_bytes(num_ranks: int) -> int:
 
 
 class Mail:
-    """One rank's access to the rings. After the rings, each reader has a byte per writer that flags new entries.
+    """One rank's access to the memory of all mail.
 
-    Attributes:
-        backlog: the notes that wait for room in a ring, by receiver.
+    The rings come first: that from rank s to rank t is number `s * num_ranks + t`. Then each reader has a row of flags,
+    one byte for each writer, which is 1 if that writer's ring has new entries.
     """
 
     def __init__(self, memory: mmap.mmap, bells: Doorbells, num_ranks: int) -> None:
@@ -35,9 +36,9 @@ class Mail:
         self._bells = bells
         self._rank = bells.rank
         self._num_ranks = num_ranks
-        # the offset of each reader's first flag
+        # the offset of each reader's row of flags; rows are padded to whole cache lines
         self._flags = [num_ranks**2 * _RING_BYTES + rank * round_up(num_ranks, 64) for rank in range(num_ranks)]
-        self.backlog: dict[int, deque[Note]] = {}
+        self.backlog: dict[int, deque[Note]] = {}  # the notes that wait for room in a ring, by receiver
 
     def send(self, target: int, note: Note) -> None:
         """Send a note without waiting."""
@@ -61,7 +62,7 @@ class Mail:
         while flag >= 0:
             self._memory[flag] = 0  # the flag is cleared before the ring is read, so that a later note sets it again
             fence()
-            self._read(flag - first, entries)
+            self._read(source=flag - first, entries=entries)
             flag = self._memory.find(b"\1", flag + 1, end)
         if len(entries) > 1:
             entries.sort(key=lambda entry: entry[0])
@@ -77,26 +78,27 @@ class Mail:
 
     def _write(self, target: int, note: Note) -> bool:
         """Put a note into the ring to a rank, and return whether there was room."""
-        ring = (self._rank * self._num_ranks + target) * _RING_BYTES  # the ring's offset in bytes
-        counts = ring // 8  # the same offset in words
-        written = self._words[counts + _WRITTEN]
-        if written - self._words[counts + _READ] == CAPACITY:
+        ring_byte = (self._rank * self._num_ranks + target) * _RING_BYTES  # the ring's offset
+        ring_word = ring_byte // 8
+        written = self._words[ring_word + _WRITTEN]
+        if written - self._words[ring_word + _READ] == CAPACITY:
             return False
-        _ENTRY.pack_into(self._memory, ring + written % CAPACITY * _ENTRY.size, time.monotonic_ns(), self._rank, *note)
-        self._words[counts + _WRITTEN] = written + 1
+        entry_byte = ring_byte + written % CAPACITY * _ENTRY.size
+        _ENTRY.pack_into(self._memory, entry_byte, time.monotonic_ns(), self._rank, *note)
+        self._words[ring_word + _WRITTEN] = written + 1
         self._memory[self._flags[target] + self._rank] = 1
         self._bells.ring(target)
         return True
 
     def _read(self, source: int, entries: list[tuple[int, ...]]) -> None:
         """Append the new entries of the ring from a rank to `entries`, and free their room."""
-        ring = (source * self._num_ranks + self._rank) * _RING_BYTES
-        counts = ring // 8
-        read = self._words[counts + _READ]
-        written = self._words[counts + _WRITTEN]
+        ring_byte = (source * self._num_ranks + self._rank) * _RING_BYTES
+        ring_word = ring_byte // 8
+        read = self._words[ring_word + _READ]
+        written = self._words[ring_word + _WRITTEN]
         for number in range(read, written):
-            entries.append(_ENTRY.unpack_from(self._memory, ring + number % CAPACITY * _ENTRY.size))
-        self._words[counts + _READ] = written
+            entries.append(_ENTRY.unpack_from(self._memory, ring_byte + number % CAPACITY * _ENTRY.size))
+        self._words[ring_word + _READ] = written
         fence()
-        if self._words[counts + _WRITTEN] - read >= CAPACITY:  # the sender may have found the ring full
+        if self._words[ring_word + _WRITTEN] - read >= CAPACITY:  # the ring was full, so the sender may wait for room
             self._bells.ring(source)

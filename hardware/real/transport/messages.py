@@ -6,9 +6,9 @@ copies the chunk out once it has a matching receive, and gives the slot back.
 As with gloo, a send ends only after its receive was posted. So no sender runs ahead, and asynchronous algorithms keep
 their staleness. Messages of one sender and tag keep their order, and a buffer may be longer than its message.
 
-A sender learns of the receive when its first slot comes back. A receiver that posts first saves it that wait by showing
-a "sign": the hash of the channel and of the last message that it has seen from this sender. A sender that computes the
-same hash knows that its next message has a receive. That message outdates the sign.
+A sender learns of the receive when its first slot comes back. A receiver that posts first saves it that wait: it leaves
+a "sign" in shared memory, the hash of the channel and of the number of the last message that it has seen from this
+sender. If the sender computes the same hash, no earlier message is under way, so the receive is for its next message.
 """
 
 import mmap
@@ -27,7 +27,8 @@ OUTBOX_BYTES = NUM_SLOTS * CHUNK_BYTES
 RESERVED_SLOTS = 16  # only messages whose receive is posted get these, so that other messages cannot block them
 WINDOW = 8  # the most slots that one message holds
 NO_SLOT = -1  # stands for a chunk without data, which only announces its message
-_CHUNK, _TAKEN = range(2)  # the kinds of notes
+# A mail's note is (kind, message number, slot, message size, group, tag). A `_TAKEN` note has 0 for the last three.
+_CHUNK, _TAKEN = range(2)  # the kinds: the sender has filled a slot, or the receiver has emptied it
 
 Channel = tuple[int, int]  # the number of a group, and a tag
 
@@ -70,11 +71,7 @@ class _Arrival:
 
 
 class Messages:
-    """The pending messages of one rank, in all its groups. No method waits.
-
-    Args:
-        memory: the outboxes of all ranks.
-    """
+    """The pending messages of one rank, in all its groups. `memory` has the outboxes of all ranks. No method waits."""
 
     def __init__(self, memory: mmap.mmap, mail: Mail, rank: int) -> None:
         self._outboxes = memoryview(memory)
@@ -92,7 +89,7 @@ class Messages:
         self._unmatched_receives: dict[Channel, list[Message]] = {}
 
     def find_need(self) -> int:
-        """Return when to wake the progress thread (`doorbells.NEED`): at once while the two sides must take turns."""
+        """Return when to wake the progress thread (`doorbells.NEED`): at once if a transfer depends on this rank."""
         if self._flowing_out or self._num_flowing_in or self._mail.backlog:
             return AT_ONCE
         return ON_DEMAND if self._sends or self._unmatched_receives else NEVER
@@ -101,12 +98,12 @@ class Messages:
         """Begin a send."""
         target = message.peer
         assert target is not None
-        sign = hash((message.channel, self._last_sent.get(target, 0)))  # the receiver shows this if it has posted
+        sign_if_posted = hash((message.channel, self._last_sent.get(target, 0)))
         number = self._last_sent[target] = next(self._numbers)
-        self._write_chunks(number, message, RESERVED_SLOTS)
+        self._write_chunks(number, message, spared_slots=RESERVED_SLOTS)
         if not message.num_chunks:  # the message is empty, or no slot is free for it
             self._announce_chunk(number, message, NO_SLOT)
-        if message.copied_bytes == len(message.data) and self._mail.read_sign(target) == sign:
+        if message.copied_bytes == len(message.data) and self._mail.read_sign(target) == sign_if_posted:
             message.finish()
         else:
             self._sends[number] = message
@@ -132,7 +129,7 @@ class Messages:
             else:
                 self._accept_chunk(source, number, slot, size_bytes, (group, tag))
         for number, message in list(self._flowing_out.items()):
-            self._write_chunks(number, message, 0)
+            self._write_chunks(number, message, spared_slots=0)  # its receive is posted, so it may use all slots
             if message.copied_bytes == len(message.data):
                 del self._sends[number], self._flowing_out[number]
                 message.finish()
@@ -162,8 +159,9 @@ class Messages:
             self._flowing_out[number] = message
 
     def _accept_chunk(self, source: int, number: int, slot: int, size_bytes: int, channel: Channel) -> None:
+        """Note an announced chunk, and read it if its message has a receive. A first chunk looks for that receive."""
         arrival = self._arrivals.get((source, number))
-        if arrival is not None:  # this is a further chunk; only a message's first chunk looks for a receive
+        if arrival is not None:  # this is not the first chunk
             arrival.slots.append(slot)
             if arrival.receive is not None:
                 self._read_chunks(arrival, arrival.receive)
@@ -188,6 +186,7 @@ class Messages:
         self._read_chunks(arrival, message)
 
     def _read_chunks(self, arrival: _Arrival, message: Message) -> None:
+        """Copy the announced chunks into the receive's buffer, give their slots back, and end it after the last one."""
         for slot in arrival.slots:
             if slot != NO_SLOT:
                 begin = message.copied_bytes

@@ -6,7 +6,8 @@ While no thread waits, as when the worker computes, pauses or is blocked in gloo
     at once      if a collective or a long message is under way
     on demand    if messages are only posted: when the other side has waited for `PATIENCE_S` (`Doorbells.insist`)
 
-The errors have gloo's words, by which `crew.as_failure` and users' programs know them.
+Ranks signal each other through the words NEWS, ASLEEP and NEED in shared memory, which `doorbells.py` defines.
+Errors use gloo's wording, since `crew.as_failure` and users' programs recognize them by their text.
 """
 
 import mmap
@@ -57,18 +58,13 @@ def _list_sizes(num_ranks: int) -> list[int]:
 
 
 class Collective(Operation):
-    """A collective that has been called.
-
-    Args:
-        group: the number of its group.
-        steps: its algorithm.
-    """
+    """A collective that has been called. `group` is the number of its group, and `steps` runs its algorithm."""
 
     def __init__(self, group: int, steps: Steps, timeout_s: float) -> None:
         self.group = group
         self.timeout_s = timeout_s
         self._steps = steps
-        self._wait: Wait = tuple  # returns the ranks that the present step awaits; at first `tuple()`, so none
+        self._wait: Wait = lambda: ()  # returns the ranks that the present step awaits
 
     @override
     def list_awaited(self) -> Sequence[int]:
@@ -94,20 +90,17 @@ class Progress:
     Args:
         segment: the result of `create_segment`.
         has_own_core: returns whether spinning would take time from no other worker or program.
-
-    Attributes:
-        lock: guards all operations.
     """
 
     def __init__(self, segment: Segment, rank: int, num_ranks: int, has_own_core: Callable[[], bool]) -> None:
         sizes = _list_sizes(num_ranks)
         offsets = accumulate(sizes, initial=0)
-        bells, mail, outboxes = map(segment.map, sizes, offsets)
+        bells_memory, mail_memory, outboxes = map(segment.map, sizes, offsets)
         self.segment = segment
-        self.bells = Doorbells(bells, rank, num_ranks)
-        self.messages = Messages(outboxes, Mail(mail, self.bells, num_ranks), rank)
-        self.lock = threading.Lock()
-        self._words = self.bells.own  # this rank's NEWS, ASLEEP and NEED; see `doorbells.py`
+        self.bells = Doorbells(bells_memory, rank, num_ranks)
+        self.messages = Messages(outboxes, Mail(mail_memory, self.bells, num_ranks), rank)
+        self.lock = threading.Lock()  # guards all operations
+        self._words = self.bells.own  # this rank's NEWS, ASLEEP and NEED
         self._has_own_core = has_own_core
         self._worker = threading.get_ident()
         self._queues: dict[int, deque[Collective]] = {}  # a group runs its collectives one after the other
@@ -120,7 +113,8 @@ class Progress:
     def start_message(self, message: Message, sends: bool) -> None:
         """Begin a send or a receive."""
         with self.lock:
-            (self.messages.send if sends else self.messages.receive)(message)
+            start = self.messages.send if sends else self.messages.receive
+            start(message)
             self._advance()
 
     def is_ready(self, group: int) -> bool:
@@ -227,7 +221,7 @@ class Progress:
         return bool(words[NEWS]) or operation.is_done
 
     def _advance(self) -> None:
-        """Act on all news, and publish when the progress thread is needed for later news."""
+        """Advance all operations until there is no more news. Then set NEED: when to wake the progress thread."""
         words = self._words
         while True:
             if not words[NEWS]:
@@ -242,6 +236,7 @@ class Progress:
                     fence()
                 if not words[NEWS]:  # look again: a rank that rang meanwhile may have read the old NEED
                     return
+            # There is news. Clear it before acting on it, so that a ring in the meantime causes a further pass.
             words[NEED] = NEVER
             words[NEWS] = 0
             fence()
@@ -270,7 +265,8 @@ class Progress:
         """Fail those of these operations and of the running collectives that are overdue or wait for a dead rank."""
         for operation in {*operations, *(queue[0] for queue in self._queues.values())}:
             dead = {rank for rank in operation.list_awaited() if self.bells.has_ended(rank)}
-            self._words[NEWS] = 1  # a rank may have done its part just before it ended, and not have rung
+            # A rank may have done its part and ended without ringing. So fake a ring, and look again.
+            self._words[NEWS] = 1
             self._advance()
             dead.intersection_update(operation.list_awaited())
             if dead:
@@ -286,8 +282,8 @@ class Progress:
 
     def _serve(self) -> None:
         """Run a progress thread: whenever it is called, advance all operations and run the jobs."""
-        with suppress(OSError):  # another rank waits for this thread, so it asks to interrupt the worker
-            scheduling.hurry(threading.get_native_id(), True)
+        with suppress(OSError):  # other ranks wait for this thread, so it asks the system to run it sooner
+            scheduling.hurry(threading.get_native_id(), is_urgent=True)
         check_s = time.perf_counter() + IDLE_CHECK_S
         while True:
             self.bells.wait_for_call(IDLE_CHECK_S)

@@ -1,8 +1,8 @@
 """A shortcut for the most frequent collective: an all-reduce that takes one round.
 
-Its time is nearly all Python's. Training reduces the same memory at every step, so all views are made once, and it
-enters no queue unless another rank is late. On the board it does what `collectives.all_reduce` does, so each rank may
-take either way. An asynchronous call also spins briefly, which costs less than waking the progress thread would.
+Such an all-reduce spends nearly all its time in Python. So its views are made only once, since training reduces the
+same memory at every step, and it is queued only if another rank is late. Even an asynchronous call first spins briefly,
+which is cheaper than waking the progress thread. Other ranks cannot tell it from `collectives.all_reduce`.
 
 Rounds alternate between the board's two sets of slots (`board.py`), so there are views for each of these "sides".
 """
@@ -29,7 +29,7 @@ class ShortSum:
         self._own_slots = [slots[board.rank][:size_bytes] for slots in board.slots]
         tables = board.tables[:, :, :size_bytes].view(dtype)  # (sides, ranks, elements)
 
-        # `_fold` takes the result and the `_terms` of a side: one table of all ranks, or one array for each rank.
+        # `_fold(result, *_terms[side])` reduces the slots. Many are passed as one 2-D array, and few as an array each.
         self._fold: Callable[..., None]
         if board.size >= MANY_TERMS:
             self._fold = reduction.fold_rows
@@ -37,14 +37,16 @@ class ShortSum:
         else:
             self._fold = reduction.fold
             self._terms = [list(rows) for rows in tables]
-            if board.rank < 2:  # an update in place touches less memory, but only the first two terms allow it
+            # This rank's slot equals `_result`, and reducing in place touches less memory. The first step overwrites
+            # `_result`, though, so only the first or the second term can be replaced by it.
+            if board.rank < 2:
                 for terms in self._terms:
                     terms[board.rank] = self._result
 
     def begin(self, progress: Progress, owner: object) -> Steps | None:
         """Reduce the memory at once and return None. If a rank is late, return the remaining steps instead.
 
-        The steps keep `owner` alive. The caller holds the lock, and the group has no pending collective.
+        The caller holds the lock, and the group has no pending collective. `owner` is the tensor that has the memory.
         """
         board = self._board
         side = board.next_side
@@ -56,5 +58,6 @@ class ShortSum:
         return None
 
     def _finish(self, side: int, owner: object) -> Steps:
+        """Wait for the other ranks, and reduce. The generator holds the unused `owner` to keep its memory alive."""
         yield from self._board.wait_for_round()  # this raises an error if the ranks have called different collectives
         self._fold(self._result, *self._terms[side])

@@ -29,8 +29,7 @@ class Crew:
         devices: the number of each worker's CUDA device; None if workers compute on their CPUs.
         backend: the library of their process group, gloo or nccl.
         addresses: the address at which each worker listens; None if all are on this machine.
-        namespaces: the path of the network namespace that is each worker's host; None if workers stay in this process's
-            namespace.
+        namespaces: the path of the network namespace that is each worker's host; None to stay in that of this process.
         has_timeline: whether workers record events for a timeline.
         stragglers: factor of a rank's computing time, by rank: 4 is four times as slow.
         tf32, cudnn_benchmark: the settings `hardware.tf32` and `hardware.cudnn_benchmark`; see `Gpus`.
@@ -91,12 +90,7 @@ class Crew:
         return self.memory_policy if node is None else f"bind:{','.join(map(str, self.beneath[node]))}"
 
     def placed(self, node: int | None, policy: str) -> dict[str, object]:
-        """Return the manifest's entry for a shared tensor.
-
-        Args:
-            node: the node that the algorithm requested.
-            policy: the policy that took effect.
-        """
+        """Return the manifest's entry for a shared tensor, given its requested node and the policy in effect."""
         request = {} if node is None else {"node": node, "virtual_socket": self.virtual}
         return {"policy": policy, **request}
 

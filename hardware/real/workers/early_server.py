@@ -19,14 +19,8 @@ from harness.environment.importing import import_without_collecting
 
 _LATE_MODULES = "late_modules.txt"  # in the folder of the server's socket
 # Twinclock, torch, scikit-learn and W&B set these variables by themselves. The server's imports do not depend on them.
-_ROUTINE_PREFIXES = (
-    "TWINCLOCK_",
-    "CUDA_VISIBLE_DEVICES",
-    "TORCHINDUCTOR_CACHE_DIR",
-    "KMP_DUPLICATE_LIB_OK",
-    "KMP_INIT_AT_FORK",
-    "WANDB_",
-)
+_OPENMP_VARIABLES = ("KMP_DUPLICATE_LIB_OK", "KMP_INIT_AT_FORK")
+_ROUTINE_PREFIXES = ("TWINCLOCK_", "CUDA_VISIBLE_DEVICES", "TORCHINDUCTOR_CACHE_DIR", "WANDB_", *_OPENMP_VARIABLES)
 _early_variables: list[dict[str, str]] = []  # holds the early server's environment until workers need it; else empty
 
 

@@ -28,7 +28,7 @@ from twinclock_imports.users_modules import is_ours
 
 FOLDER_VARIABLE = "TWINCLOCK_FORK_SERVER_FOLDER"  # tells the server the folder of its socket, which it removes at exit
 SAFE_VARIABLE = "PYTHONSAFEPATH"
-INDUCTOR_VARIABLE = "TORCHINDUCTOR_CACHE_DIR"  # torch's optimizers import its compiler, which creates a folder
+INDUCTOR_VARIABLE = "TORCHINDUCTOR_CACHE_DIR"  # the server imports torch's compiler, which creates this folder
 # These libraries do not initialize CUDA, so they are "safe" for the server to import, as Twinclock's own modules are.
 LIBRARIES = ("twinclock", "torch", "numpy", "scipy", "sklearn", "pandas", "numba", "hydra", "omegaconf")
 SERVER: Any = forkserver.ForkServer()
@@ -61,23 +61,21 @@ def start_fork_server(modules: Sequence[str]) -> Any:
         RuntimeError: in a worker, if the main script starts a run whenever it is imported.
     """
     with _use_our_server():
-        spawn.get_preparation_data("fork server")  # raises if this is a worker that is still importing the main script
+        spawn.get_preparation_data("fork server")  # only a check: raises in a worker that still imports the main script
     preloaded = _choose_preloads(modules) if is_linux() else []
-    take_early_server(SERVER, preloaded)
-    SERVER.set_forkserver_preload(
-        ["twinclock_imports.own_process", "hardware.real.workers.fork_server_preload", *preloaded]
-    )
+    take_early_server(SERVER, preloaded)  # the server may have started before the user's code was imported
+    first_modules = ["twinclock_imports.own_process", "hardware.real.workers.fork_server_preload"]
+    SERVER.set_forkserver_preload([*first_modules, *preloaded])
     folder = util.get_temp_dir()
-    with _set_variables(
-        {
-            **get_seed_environment(),
-            FOLDER_VARIABLE: folder,
-            INDUCTOR_VARIABLE: os.environ.get(INDUCTOR_VARIABLE, folder),
-            "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path)),
-            "PYTORCH_NVML_BASED_CUDA_CHECK": "1",  # if a library checks for CUDA, forked workers can still use CUDA
-            SAFE_VARIABLE: "1",  # otherwise modules in the current folder would take precedence
-        }
-    ):
+    server_variables = {
+        **get_seed_environment(),
+        FOLDER_VARIABLE: folder,
+        INDUCTOR_VARIABLE: os.environ.get(INDUCTOR_VARIABLE, folder),
+        "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path)),
+        "PYTORCH_NVML_BASED_CUDA_CHECK": "1",  # if a library checks for CUDA, forked workers can still use CUDA
+        SAFE_VARIABLE: "1",  # otherwise modules in the current folder would take precedence
+    }
+    with _set_variables(server_variables):
         try:
             _ensure_running()
         except OSError as error:
@@ -92,10 +90,11 @@ def start_fork_server(modules: Sequence[str]) -> Any:
 def _use_our_server() -> Iterator[None]:
     """Run a block whose processes `SERVER` forks. Afterwards the user's code can still choose a start method."""
     start_method = multiprocessing.get_start_method(allow_none=True)
+    # A worker inherits the default start method, and would not know one that a library has added, such as "loky".
     if start_method not in (None, *multiprocessing.get_all_start_methods()):
-        multiprocessing.set_start_method("spawn", force=True)  # a worker would inherit joblib's "loky", and lacks it
-    try:
-        with patch(forkserver, "connect_to_new_process", SERVER.connect_to_new_process):  # no argument names a server
+        multiprocessing.set_start_method("spawn", force=True)
+    try:  # `multiprocessing` has no argument for another server, so the function that reaches its own is replaced
+        with patch(forkserver, "connect_to_new_process", SERVER.connect_to_new_process):
             yield
     finally:
         multiprocessing.set_start_method(start_method, force=True)
@@ -103,7 +102,7 @@ def _use_our_server() -> Iterator[None]:
 
 def _ensure_running() -> None:
     """Start the server with Ctrl-C blocked, since that signal would end its first imports with a traceback."""
-    resource_tracker.ensure_running()  # its start unblocks the signal
+    resource_tracker.ensure_running()  # starting this helper unblocks SIGINT, so it must not start with the server
     blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
         with _use_our_server():
@@ -118,16 +117,16 @@ def explained() -> Iterator[None]:
     try:
         yield
     except (EOFError, ConnectionError) as error:
-        raise WorkerFailed(
-            "the process that starts workers has ended: see what it printed, or run again if it was killed"
-        ) from error
+        fix = "see what it printed, or run again if it was killed"
+        raise WorkerFailed(f"the process that starts workers has ended: {fix}") from error
 
 
 def _choose_preloads(modules: Sequence[str]) -> list[str]:
-    """Return the modules to preload: the safe ones, and the safe direct imports of the rest and of the main script."""
+    """Return the safe modules among `modules`, and among the imports of the unsafe ones and of the main script."""
     unsafe = [name for name in ("__main__", *modules) if not _is_safe(name) and name in sys.modules]
+    # A module's globals show what it has imported: each may be a module, or a function or class from a module.
     global_values = [value for name in unsafe for value in vars(sys.modules[name]).values()]
-    origins = set[object]()  # the names of the modules from which these values come
+    origins = set[object]()  # the names of those modules
     for value in global_values:
         origins.add(value.__name__ if isinstance(value, ModuleType) else getattr(value, "__module__", None))
     imported = sorted(name for name in origins if isinstance(name, str) and name in sys.modules)

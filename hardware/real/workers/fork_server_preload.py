@@ -27,6 +27,5 @@ del os.environ[SAFE_VARIABLE]  # programs that workers start find modules as usu
 end_quickly()
 os.register_at_fork(before=partial(import_late_modules, os.environ[FOLDER_VARIABLE]))
 
-# Workers end by os._exit, which skips this handler. The server runs the handler once its parent and all workers have
-# ended.
+# The server runs this handler once its parent and all workers have ended. Workers skip it, as they end by `os._exit`.
 atexit.register(shutil.rmtree, os.environ[FOLDER_VARIABLE], ignore_errors=True)

@@ -4,10 +4,9 @@ They are forked, as those of torch's `DataLoader` are, before the worker reads a
 answers its requests in order, and leaves the rows in a slot of its `RowsFile`. They are killed when their worker
 ends, however that happens.
 
-If an iterable dataset (a "stream") is divided, each loader answers with the next samples of its own `Part` of it, which
-the worker collates.
-
-Other loaders read by index, so `get_worker_info()` is None in them. A loader has one thread of torch and no GPU.
+A loader works in one of two ways. Usually it reads by index (`_serve_requests`), and `get_worker_info()` is None in it.
+If the workers divide an iterable dataset (a "stream") as `program.division` says, it reads the next samples of its own
+`Part` of the stream (`_serve_chunks`), which the worker collates. A loader has one thread of torch and no GPU.
 """
 
 import fcntl
@@ -54,13 +53,15 @@ def loading(program: Program, place: RankPlace) -> Iterator[None]:
     """Give a rank its loader processes for the length of a block, if it needs any."""
     num_ranks = place.num_workers
     settings = program.loader
-    if not settings.num_workers or place.rank >= program.workers(num_ranks) or program.why_no_loaders(num_ranks):
+    is_server = place.rank >= program.workers(num_ranks)
+    if not settings.num_workers or is_server or program.why_no_loaders(num_ranks):
         yield
         return
     problem = program.problem.for_loaders()
     processes = list[_Process]()
     pins = settings.pin_memory and place.device.type == "cuda"
-    pinning = ThreadPoolExecutor(1, "pin_memory", torch.cuda.set_device, (place.device,)) if pins else None
+    # One thread copies the loaders' rows to pinned memory as they arrive.
+    pinning = ThreadPoolExecutor(1, "pin_memory", torch.cuda.set_device, initargs=(place.device,)) if pins else None
     try:
         for number in range(settings.num_workers if program.division is None else program.division.loaders):
             name = f"loader {number} of {program.name_of(place.rank, num_ranks)}"
@@ -102,12 +103,13 @@ class _Process:
             self.pid = os.fork()
         except OSError as error:
             raise WorkerFailed(f"{name} cannot be started ({error.strerror}): lower loader.num_workers") from None
-        if self.pid == 0:  # this is the loader, which serves in one of two ways until it is killed
+        if self.pid == 0:  # this is the loader; neither of the two `_serve` functions returns
             try:
                 _become_loader(parent, cpus)
-                with send_calls_to(RefusingReceiver()):  # values that a dataset logs here cannot reach the run
+                with send_calls_to(RefusingReceiver()):  # refuses a dataset's W&B calls, which cannot reach the run
                     if program.division is not None:
-                        _serve_chunks(name, program, (program.share(place)[0], number), self._file, requests, answers)
+                        share_index, _ = program.share(place)
+                        _serve_chunks(name, program, (share_index, number), self._file, requests, answers)
                     _serve_requests(name, problem, program, self._file, requests, answers)
             finally:
                 os._exit(1)
@@ -131,16 +133,14 @@ class _Process:
         return answer
 
     def release(self, slot: int) -> None:
-        """Let a later request reuse a slot. No earlier request can write to the slot afterwards."""
+        """Let a later request reuse a slot. That is safe even before its answer, since a loader answers in order."""
         self._free.append(slot)
 
     def wait(self, number: int, is_limited: bool = True) -> None:
-        """Wait until `number` requests have been answered, each within the timeout if `is_limited`.
-
-        Like a worker's start, a loader's start has no time limit.
-        """
+        """Wait until `number` requests have been answered, each within the timeout if `is_limited`."""
         while self._answered < number:
-            if not self._answers.poll(self._timeout_s if is_limited and self._answered >= 0 else None):
+            has_started = self._answered >= 0  # like a worker's start, a loader's start has no time limit
+            if not self._answers.poll(self._timeout_s if is_limited and has_started else None):
                 fix = "raise it, or set loader.num_workers=0 if the dataset does not work in a forked process"
                 raise WorkerFailed(f"{self._name} read no batch within hardware.timeout_s={self._timeout_s:g} s: {fix}")
             try:
@@ -191,16 +191,16 @@ class _Request:
         self._process = process
         self._number = number
         self._slot = slot
-        self._pinned: Future[Any] | None = pinning.submit(process.take, number, slot, True) if pinning else None
+        self._pinned: Future[Any] | None = pinning.submit(process.take, number, slot, pinned=True) if pinning else None
 
     def rows(self) -> Any:
-        answer = self._pinned.result() if self._pinned else self._process.take(self._number, self._slot, False)
+        answer = self._pinned.result() if self._pinned else self._process.take(self._number, self._slot, pinned=False)
         if isinstance(answer, TwinclockError):
             raise answer
         return answer
 
     def cancel(self) -> None:
-        if self._pinned is None:
+        if self._pinned is None:  # otherwise the pinning thread releases the slot
             self._process.release(self._slot)
 
 
@@ -214,7 +214,7 @@ class _Loaders:
 
     def wait_until_ready(self) -> None:
         for process in self._processes:
-            process.wait(0)
+            process.wait(number=0)  # the answer before the first request
 
     def request(self, indices: torch.Tensor, stream: RandomStream | None) -> _Request:
         process = next(self._turns)
@@ -239,12 +239,12 @@ class _LoadedPart:
     def read(self, size: int, with_state: bool) -> Chunk:
         while len(self._pending) <= self._ahead:
             self._pending.append(self._process.ask(Part.read, pickle.dumps([size, with_state])))
-        if self._resuming is not None:  # a dataset without a state is read again, which may take long
+        if self._resuming is not None:  # a dataset that has no state resumes by reading again, which may take long
             number, slot = self._resuming
             self._process.wait(number, is_limited=False)
-            _Request(self._process, number, slot, None).rows()  # frees the slot, and raises the error if it has failed
+            _Request(self._process, number, slot, pinning=None).rows()  # frees the slot, and raises any error
             self._resuming = None
-        return _Request(self._process, *self._pending.popleft(), None).rows()
+        return _Request(self._process, *self._pending.popleft(), pinning=None).rows()
 
 
 def _choose_cpus(place: RankPlace) -> set[int]:
@@ -282,9 +282,9 @@ def _reopen_files() -> None:
 def _serve_chunks(
     name: str, program: Program, reader: tuple[int, int], file: RowsFile, requests: Connection, answers: Connection
 ) -> NoReturn:
-    """Call the requested methods of a part, until this process is killed.
+    """Answer each request by calling `Part.read` or `Part.resume` on this loader's part, until this process is killed.
 
-    Their arguments come as plain pickles, since a connection would move tensors to shared memory.
+    The arguments come as plain pickles, since a connection would move tensors to shared memory.
 
     Args:
         reader: the index of the worker's share of the stream, and the index of this loader among the worker's loaders.

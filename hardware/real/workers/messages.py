@@ -130,12 +130,7 @@ class Finished:
 
 @dataclass(frozen=True)
 class Failed:
-    """The message that a worker cannot continue.
-
-    Args:
-        error: the reason.
-        host_s: when the worker noticed.
-    """
+    """The message that a worker cannot continue. `host_s` is the time at which the worker noticed the error."""
 
     error: BaseException
     host_s: float

@@ -38,7 +38,6 @@ class Launch:
 
     Args:
         name: the worker's name, for errors.
-        crew: the workers of the run.
         environment: the parent's environment variables, which the fork server may lack.
         program: the packed `Program`.
         connection: the pipe to the parent.
@@ -80,9 +79,8 @@ class ProcessPlace(RankPlace):
 
     def __init__(self, launch: Launch, line: Line) -> None:
         locks = SharedLocks(launch.locks, launch.crew.timeout_s, partial(say_failed, line))
-        super().__init__(
-            launch.rank, launch.name, launch.crew, line, SharedCounters(launch.counters), locks, launch.flag
-        )
+        counters = SharedCounters(launch.counters)
+        super().__init__(launch.rank, launch.name, launch.crew, line, counters, locks, launch.flag)
         self.placement: dict[str, dict[str, object]] = {}
         self._launch = launch
         self._shared: dict[str, torch.Tensor] = {}
@@ -136,9 +134,8 @@ class ProcessPlace(RankPlace):
         """Append a snapshot to the parent's log, where it survives even if this process is killed next."""
         with self._packing:
             packed, tensors = self._packer.pack(observation)
-            self._launch.snapshots.append(
-                Observed(packed, [TensorFile.of(tensor, self._launch.folder) for tensor in tensors])
-            )
+            files = [TensorFile.of(tensor, self._launch.folder) for tensor in tensors]
+            self._launch.snapshots.append(Observed(packed, files))
         if tensors:
             self.line.say(Spooled())
 

@@ -49,8 +49,8 @@ from harness.errors import RanOutOfMemory, WaitedInVain, WorkerFailed
 PROGRESS_S = 0.25  # seconds between two calls of `progress`
 LEAD_S = 0.001  # seconds from the parent's answer to the barrier "start" until the clock starts
 SETTLE_S = 0.5  # seconds to wait after a first failure, which may be only the consequence of another failure
-# a process counts as stopped after this many checks in a row, `PROGRESS_S` apart; Ctrl-Z also stops the checks
-STOPPED_LOOKS = 20
+# The run fails if this many checks in a row, `PROGRESS_S` apart, find a worker's process stopped by a signal.
+STOPPED_LOOKS = 20  # Ctrl-Z does not count, since it stops the checks too
 RANKS_PER_LOOK = 4  # one such check reads only this many ranks, in turn, since it takes time from a worker's core
 GRACE_S = 2.0  # seconds that a process gets to end by itself, and again after SIGTERM
 
@@ -84,10 +84,10 @@ class _Parent:
         self._program = parcel  # the program, packed for the workers
         self._monitor = monitor
         self._saves = program.attempt.folder is not None  # workers that save checkpoints ignore SIGTERM
-        self._shares = shares_of(program, crew.num_workers)
+        self._shares = shares_of(program, crew.num_workers)  # the fraction of the run that each rank's pauses delay
         self._names = [program.name_of(rank, crew.num_workers) for rank in range(crew.num_workers)]
 
-        # These objects are in memory that the parent shares with the workers, or read that memory.
+        # The parent shares this memory with the workers. The keys of `_common` are fields of `Launch`.
         self._common = {name: Segment() for name in ("locks", "shared", "values")}
         self._common["counters"] = Segment(8 * len(COUNTERS))
         self._common["sent"] = Segment(8 * SENT_STRIDE * crew.num_workers)
@@ -102,6 +102,7 @@ class _Parent:
             self._flag, self._counters, monitor, workers, crew.timeout_s, self._has_snapshots, self._take_snapshots
         )
 
+        # The fork server preloads the modules that define the algorithm, the problem and their base classes.
         classes = [*type(program.algorithm).__mro__, *type(program.problem).__mro__]
         self._context = start_fork_server([cls.__module__ for cls in classes])
         self._rendezvous = Rendezvous()
@@ -136,11 +137,12 @@ class _Parent:
         next_progress_s = next_pause_s = time.perf_counter() + PROGRESS_S
         progress = self._monitor  # a call of the monitor reports the processed samples
         ranks_in_turn = cycle(range(self._crew.num_workers))
-        with suspending(self._processes):
+        with suspending(self._processes):  # passes Ctrl-Z on to the workers
             while not self._failures and len(self._ended) < self._crew.num_workers:
                 self._serve_workers(min(next_progress_s, next_pause_s) - time.perf_counter())
                 if time.perf_counter() >= next_pause_s:
-                    next_pause_s = self._pauses.look() + time.perf_counter()
+                    wait_s = self._pauses.look()  # begins or ends a pause of all workers for an evaluation
+                    next_pause_s = wait_s + time.perf_counter()
                 if time.perf_counter() >= next_progress_s:
                     progress(processed(self._counters))
                     ranks_to_check = {*islice(ranks_in_turn, RANKS_PER_LOOK), *self._stopped}
@@ -152,7 +154,7 @@ class _Parent:
         while self._failures and self._open and time.perf_counter() < settled_s:
             self._serve_workers(settled_s - time.perf_counter())
         if self._have_only_waits_failed():
-            self._fail_if_stopped(1, range(self._crew.num_workers))
+            self._fail_if_stopped(min_looks=1, ranks=range(self._crew.num_workers))
         progress(processed(self._counters))
 
     def fail(self, error: BaseException) -> None:
@@ -243,7 +245,8 @@ class _Parent:
         rank = self._open[pipe]
         while pipe in self._open and pipe.poll() and self._receive_message(pipe):
             pass
-        if self._open.pop(pipe, None) is not None and rank not in self._ended:  # it died early, and reported nothing
+        has_reported_failure = self._open.pop(pipe, None) is None  # a `Failed` message has removed the pipe already
+        if not has_reported_failure and rank not in self._ended:
             self._processes[rank].join()
             # A death explains the broken connections of all other workers, which may have been reported first.
             is_killed = self._processes[rank].exitcode == -signal.SIGKILL
@@ -274,7 +277,7 @@ class _Parent:
         return f"{who} was killed by signal {-code} ({signal.Signals(-code).name})"
 
     def _release_barrier(self) -> None:
-        """Answer the workers once all have reached the same barrier; a server may have finished already."""
+        """Answer a barrier once all its ranks wait. Some barriers are for the first ranks only, without the servers."""
         barrier_sizes = (arrival.num_ranks for arrival in self._arrived.values() if arrival.num_ranks)
         num_ranks = min(barrier_sizes, default=self._crew.num_workers)
         if any(rank not in self._arrived for rank in range(num_ranks)):
@@ -306,7 +309,8 @@ class _Parent:
         if not self._failures:
             return None
         is_interrupted = any(isinstance(failed.error, KeyboardInterrupt) for failed in self._failures)
-        if (killed_ns := self._counters.value("killed_ns")) and not is_interrupted:
+        killed_ns = self._counters.value("killed_ns")  # when a worker has killed itself for a planned fault; else 0
+        if killed_ns and not is_interrupted:
             return Killed(host_s=killed_ns / 1e9)
         first_error = min(self._failures, key=lambda failed: failed.host_s).error
         silent = [self._names[rank] for rank in self._open.values() if rank not in self._finished]
@@ -320,7 +324,7 @@ class _Parent:
 
     def _stop_workers(self) -> None:
         """End every process and release all resources, whatever state they are in."""
-        with deaf():
+        with deaf():  # ignores Ctrl-C and SIGTERM
             self._end_processes()
             self._release_resources()
 

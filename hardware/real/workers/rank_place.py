@@ -45,7 +45,6 @@ class RankPlace(HostPlace):
 
     Args:
         name: the rank's name, for errors.
-        crew: the workers of the run.
         line: the connection to the process that runs the ranks.
         counters: the counters of all ranks.
         locks: the locks of all ranks, which report waits of more than the time-out by `say_failed`.
@@ -72,18 +71,19 @@ class RankPlace(HostPlace):
         self._locks = locks
         self._background = Background(crew.timeout_s, self._report_failure)
         self._has_background = False
-        self._turn = turn_of(rank)  # the name of the lock of `worker.asynchronous.turn`, which no other rank takes
-        self._own_locks = LocalLocks(crew.timeout_s, self._background.check)  # serves only that lock
+        # `worker.asynchronous.turn` locks out only this rank's other threads, so a local lock serves that one name.
+        self._turn = turn_of(rank)
+        self._own_locks = LocalLocks(crew.timeout_s, self._background.check)
         self.waits = Waits(crew.events_kept)
         self.steps = array("d")  # readings of the stopwatch at the first batches
         self.stopwatch: Stopwatch = HostStopwatch()
-        self.spent_s = 0.0  # seconds of imitated computing, less the CPU time that imitating them took
+        self.spent_s = 0.0  # what `spend` adds to the measured CPU time, to give the time that the worker was busy
         self._uncounted, self._counted_s = 0, 0.0  # the samples not yet reported, and the time of the last report
         self._events_kept = crew.events_kept
         self.everybody: dist.ProcessGroup | None = None  # the group of all ranks; None without data servers
         self.aside: AsideGroup | None = None  # a second group, for workers that evaluate their model; otherwise None
         self.loader_pids: list[int] = []
-        self.shown_bytes = memoryview(array("q", [0]))  # the sent bytes that others may read; see `Meter.shown_bytes`
+        self.shown_bytes = memoryview(array("q", [0]))  # one int64: the bytes sent so far, which other ranks may read
 
     @property
     @override
@@ -104,7 +104,7 @@ class RankPlace(HostPlace):
     def off_the_clock(self) -> Iterator[None]:
         assert self.meter is not None
         if self.straggler is not None:
-            self.straggler.lag()
+            self.straggler.lag()  # a rank that is to be slow sleeps here for the work that it has done so far
         self.settle_model()
         with self.clock.paused():
             block = self.meter.untimed = UntimedBlock(self.clock)
@@ -161,13 +161,7 @@ class RankPlace(HostPlace):
 
     @override
     def run(
-        self,
-        kernel: Kernel,
-        model: Model,
-        samples: torch.Tensor,
-        learning_rate: float,
-        access: Access,
-        salt: int,
+        self, kernel: Kernel, model: Model, samples: torch.Tensor, learning_rate: float, access: Access, salt: int
     ) -> None:
         self._refuse_on_device("worker.kernels.run(...) runs a native kernel of CPUs")
         waited_s = kernel(model, samples, learning_rate, access, salt)
@@ -206,8 +200,8 @@ class RankPlace(HostPlace):
     @override
     def all_reduce_aside(self, tensor: torch.Tensor, operation: Any) -> None:
         assert self.aside is not None
-        gloo_threads.note_pause()
-        # The kernels of two threads on two communicators could wait for each other.
+        gloo_threads.note_pause()  # keeps this evaluation from changing how gloo's threads are scheduled
+        # A background activity may be using NCCL too, and the GPU kernels of two threads could then deadlock.
         self.aside.all_reduce(tensor, operation, may_use_nccl=not self._has_background)
 
     def spend(self, seconds: float, idle: bool) -> None:
@@ -217,7 +211,8 @@ class RankPlace(HostPlace):
         begin_cpu_s = time.thread_time()
         with self.waits.recorded(IDLE) if idle else nullcontext():
             spend(seconds, self._background.check)
-        self.spent_s += (0.0 if idle else time.perf_counter() - begin_s) - (time.thread_time() - begin_cpu_s)
+        imitated_s = 0.0 if idle else time.perf_counter() - begin_s
+        self.spent_s += imitated_s - (time.thread_time() - begin_cpu_s)  # the sleep's own CPU time is no computing
 
     def lock(self, name: str) -> AbstractContextManager[None]:
         """Return a lock that only one thread, of all ranks, may hold at a time."""
@@ -246,7 +241,7 @@ class RankPlace(HostPlace):
             self.straggler.lag()
         self._join_pause()
         if self._has_background:
-            gloo_threads.give_way()  # otherwise a background activity would answer only after the worker's time slice
+            gloo_threads.give_way()  # lets a background activity run now, and not only after this thread's time slice
         if len(self.steps) < self._events_kept:
             self.steps.append(self.stopwatch.now())
 

@@ -83,8 +83,7 @@ def main(launch: Launch) -> None:
 def keep_freed_memory(top_bytes: int = 256 << 20) -> None:
     """Keep the memory of freed tensors of up to 32 MiB, so that the next step need not fault it in again.
 
-    Args:
-        top_bytes: the most free memory that is kept at the end of the heap.
+    At most `top_bytes` of free memory stay at the end of the heap.
     """
     if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):  # only glibc has mallopt
         mallopt(M_MMAP_THRESHOLD, 32 << 20)
@@ -128,6 +127,7 @@ def move_program(program: Program, device: torch.device) -> Program:
     torch.cuda.set_device(device)
     torch.cuda.reset_peak_memory_stats(device)  # the peak includes the warm-up, but not the dry runs of rank 0
     program = replace(program, problem=program.problem.without_kernel().to(device))
+    # The ranks along an axis without batches of its own, as in tensor parallelism, share the work on one batch.
     ranks_per_batch = math.prod(axis.size for axis in program.preflight.axes if not axis.own_batches)
     program.touch(device, samples=math.ceil(_find_micro_batch_size(program) / ranks_per_batch))
     torch.cuda.empty_cache()  # NCCL allocates outside of torch's cache
@@ -231,7 +231,7 @@ def connect(store: dist.Store, program: Program, place: RankPlace, progress: Pro
     all_cpus = allowed_cpus(os.getppid())  # the parent is not pinned
     num_sharing = crew.cpus.count(crew.cpus[rank])  # the workers on this rank's CPUs, itself included
     gloo_threads.keep_quiet(all_cpus, shared=num_sharing > len(crew.cpus[rank]), num_peers=num_sharing - 1)
-    meter.calls_left = crew.events_kept
+    meter.calls_left = crew.events_kept  # this many operations are recorded by name, for the timeline
     place.stopwatch = meter.stopwatch
     place.meter = meter
     meter.shown_bytes = place.shown_bytes
@@ -255,9 +255,11 @@ def train(program: Program, place: RankPlace, meter: Meter, data_warning: str = 
     watch = CoreWatch(place.crew.cpus[place.rank], loaders=place.loader_pids)
     time.sleep(max(0.0, start_s - time.perf_counter()))
     clock = place.clock = HostClock(start_s, place.flag.stopped_s)
+    # On several hosts, the place has given `waits` a conversion to rank 0's clock. All logs must use the same one.
     meter.to_common_clock = clock.to_common_clock = place.waits.to_common_clock
-    meter.stopwatch.keep_readings(partial(list, [place.steps]))  # the readings of the steps are converted at the end
-    if (factor := place.crew.stragglers.get(place.rank, 1)) > 1:
+    # A GPU's stopwatch forgets old readings unless a function lists them. Those of the steps are needed at the end.
+    meter.stopwatch.keep_readings(partial(list, [place.steps]))
+    if (factor := place.crew.stragglers.get(place.rank, 1)) > 1:  # this rank sleeps, so as to be that much slower
         place.straggler = Straggler(factor, clock, partial(RankPlace.spend, weakref.proxy(place), idle=False))
         meter.before_start = place.straggler.lag
 
@@ -274,11 +276,12 @@ def train(program: Program, place: RankPlace, meter: Meter, data_warning: str = 
 
     # Collect the records, which `break_down` matches with those of the other ranks.
     on_gpu = place.device.type == "cuda"
+    computing_s = busy_s + place.spent_s - place.waits.data_cpu_s  # with imitated computing, without reading data
     to_seconds = meter.stopwatch.seconds
     return Ledger(
         finish_s=finish_s,
         cores=watch.usage(),
-        busy_s=math.inf if on_gpu else busy_s + place.spent_s - place.waits.data_cpu_s,
+        busy_s=math.inf if on_gpu else computing_s,  # CPU time does not show how long a GPU has worked
         pauses=clock.pauses,
         collectives={name: to_seconds(log.table()) for name, log in meter.collectives.items()},
         messages=to_seconds(meter.messages.table()),

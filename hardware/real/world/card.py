@@ -31,7 +31,6 @@ class Card:
 
     Args:
         host: the host's name, for messages.
-        pid: the number of the rank's process.
         machine: equal for ranks that share cores.
         clock: equal for ranks that read the same monotonic clock.
         address: the address at which others reach it.

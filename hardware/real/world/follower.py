@@ -32,7 +32,7 @@ def follow(world: World, own: Callable[[Job], Program]) -> int:
     Args:
         own: builds this rank's program for the job. Its algorithm, problem and data policy do not come from the store.
     """
-    deadlines_s: list[float] = []  # empty until SIGTERM comes; its first entry is then the time at which to exit
+    deadlines_s: list[float] = []  # each SIGTERM appends a time at which to exit; a list, so that the handler can write
 
     def terminate(number: int, frame: FrameType | None) -> None:
         deadlines_s.append(time.monotonic() + GRACE_S)
@@ -46,27 +46,28 @@ def follow(world: World, own: Callable[[Job], Program]) -> int:
         saves = False  # whether the run saves checkpoints; SIGTERM then asks for one, and does not end this loop
         next_beat_s = 0.0  # when the next heartbeat is due
         while not store.has("end"):  # member.py lists the keys of the store
-            if deadlines_s and time.monotonic() > deadlines_s[0] and not saves:
+            is_past_deadline = bool(deadlines_s) and time.monotonic() > deadlines_s[0]
+            if is_past_deadline and not saves:
                 break
             if not is_working and store.has("job"):
-                _start_work(job := store.get("job"), world, own)
+                job = store.get("job")
+                _start_work(job, world, build_program=own)
                 is_working = True
                 saves = job.saves
-            if saves and deadlines_s:  # ask the run to stop, since rank 0 may be on a host that gets no signal
+            if saves and deadlines_s:  # pass the SIGTERM on, since rank 0 may be on a host that has got no signal
                 deadlines_s.clear()
-                store.add("counter stops", 1)
+                store.add("counter stops", 1)  # asks all ranks to save a checkpoint and stop
             if time.monotonic() >= next_beat_s:
                 store.add(f"alive {world.rank}", 1)
                 next_beat_s = time.monotonic() + BEAT_S
             time.sleep(LOOK_S)
-        status = int(store.get("end")) if store.has("end") else 128 + signal.SIGTERM
+        status = int(store.get("end")) if store.has("end") else 128 + signal.SIGTERM  # as a shell reports a signal
         store.add("left", 1)
         if status:
-            explain_end(os.environ, "as rank 0 did, whose output gives the reason")
+            explain_end(os.environ, reason="as rank 0 did, whose output gives the reason")  # torchrun prints it
     except dist.DistError:
-        return _report_failure(
-            f"rank {world.rank} has lost its connection to rank 0, which was killed or cut off: see its output"
-        )
+        cause = "which was killed or cut off: see its output"
+        return _report_failure(f"rank {world.rank} has lost its connection to rank 0, {cause}")
     except TwinclockError as error:
         return _report_failure(str(error))
     return status

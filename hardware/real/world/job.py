@@ -24,12 +24,13 @@ from harness.core.serialization.codec import Decoder, NoData, encode
 from harness.errors import UserError
 from harness.problems.base import Problem
 
-COMPONENTS = ("algorithm", "problem", "data")
+COMPONENTS = ("algorithm", "problem", "data")  # the fields of `Program` that every rank builds itself
+# The types of the fields of `Program` that rank 0 sends, by name.
 SENT = {field.name: field.type for field in fields(Program) if field.name not in (*COMPONENTS, "savings", "timed_as")}
 HIDDEN = "#"  # the prefix of a hashed string; strings are hashed since they may be secrets
 ALIKE = "give all ranks the same command line, environment variables, YAML files and data"
 
-_PROGRAM = Decoder(*SENT.values())  # decodes `Job.rest`; `SENT` has the names and types of the fields in it
+_PROGRAM = Decoder(*SENT.values())  # decodes `Job.rest`, and builds only the classes that these fields have
 
 
 @dataclass(frozen=True)
@@ -61,10 +62,9 @@ class Job:
     @classmethod
     def of(cls, crew: Crew, program: Program, clocks: list[str]) -> "Job":
         """Return the job for a program whose data rank 0 has loaded."""
-        names = [program.name_of(rank, crew.num_workers) for rank in range(crew.num_workers)]
         return cls(
             crew=crew,
-            names=names,
+            names=[program.name_of(rank, crew.num_workers) for rank in range(crew.num_workers)],
             settings=_flatten_settings({name: getattr(program, name) for name in COMPONENTS}),
             num_samples=program.problem.num_samples,
             rest=encode({name: getattr(program, name) for name in SENT}),
@@ -85,16 +85,17 @@ class Job:
 
         A rank repeats a dry run whose result `results` cannot decode.
         """
-        findings: dict[str, Any] = {"_dry_runs": {}}  # restores the nesting that `_encode_dry_runs` has flattened
+        findings: dict[str, Any] = {"_dry_runs": {}}
         for message in self.dry_runs:
             with suppress(NoData):
                 key, result = results.decode(message)
-                if isinstance(key, tuple):
+                if isinstance(key, tuple):  # a tuple is a key of the cache `_dry_runs`, and a string names an attribute
                     findings["_dry_runs"][key] = result
                 elif key != "loss_terms" or self._has_same_files(result.sites):
                     findings[key] = result
-        # `Problem.findings` returns only known attributes, so the round trip keeps the store from setting any others.
-        return problem.with_findings(problem.with_findings(findings).findings())
+        # The store could name any attribute. `Problem.findings` returns only the known ones, so it serves as a filter.
+        known_findings = problem.with_findings(findings).findings()
+        return problem.with_findings(known_findings)
 
     def program(self, rank: int, **components: Any) -> Program:
         """Return the program of a rank with its own algorithm, problem and data. This loads the data.
@@ -104,7 +105,8 @@ class Job:
         """
         settings = _flatten_settings(components)
         differing_keys = [key for key in settings | self.settings if settings.get(key) != self.settings.get(key)]
-        for key in differing_keys:  # the first one raises
+        if differing_keys:
+            key = differing_keys[0]
             value, value_of_rank_0 = [side.get(key, "none") for side in (settings, self.settings)]
             if value.startswith(HIDDEN) or value_of_rank_0.startswith(HIDDEN):
                 raise UserError(f"rank {rank} has another {key} than rank 0: {ALIKE}")
@@ -114,7 +116,7 @@ class Job:
         return Program(**components, **_PROGRAM.decode(self.rest))
 
     def _has_same_files(self, sites: Any) -> bool:
-        """Return whether this rank has rank 0's source files. Their paths, in `sites`, identify the loss's terms."""
+        """Return whether this rank has rank 0's source files, since `sites` knows the loss's terms by file and line."""
         exist = all(os.path.exists(site.file) for site in sites if os.path.isabs(site.file))
         return exist and {os.path.abspath(folder) for folder in sys.path} <= set(self.path)
 

@@ -93,6 +93,7 @@ class _Leader:
         self._counters = StoreCounters(store)
         flag = LeadingFlag(store)
         self._observations: list[list[Observation]] = [[] for _ in cards]  # the snapshots of each rank
+        # Rank 0 trains too, but keeps its snapshots without the store. `spooled` moves their large tensors to disk.
         self._line = StoreLine(
             store, 0, self._job, lambda snapshot: self._keep(0, spooled(snapshot, monitor.folder)), flag
         )
@@ -105,20 +106,18 @@ class _Leader:
 
     def run(self) -> Execution:
         """Run until all ranks have finished or one has failed."""
-        threads = torch.get_num_threads()
+        num_threads_before = torch.get_num_threads()  # training changes it
         wait_s = LOOK_S
-        keep_note = self._monitor.add_note
-        receiver = SnapshotReceiver(
-            self._store, self._monitor.folder, self._keep, self._report_receiver_error, keep_note
-        )
-        arguments = self._job, 0, self._line, self._store, lambda job: self._program
+        monitor = self._monitor
+        receiver = SnapshotReceiver(self._store, monitor.folder, self._keep, self._report_error, monitor.add_note)
+        arguments = self._job, 0, self._line, self._store, lambda job: self._program  # rank 0 has its program already
         thread = threading.Thread(target=work, args=arguments, name="rank 0", daemon=True)
         try:
             self._store.put("job", self._job)
             thread.start()
             while thread.is_alive() and not self._has_failed():
                 thread.join(wait_s)
-                self._monitor(processed(self._counters))
+                monitor(processed(self._counters))  # shows the progress
                 wait_s = self._pauses.look()  # begins or ends a pause for an evaluation
                 self._watch_heartbeats()
             self._wait_for_reports()
@@ -131,13 +130,13 @@ class _Leader:
             self._failures.append(Failed(WorkerFailed(f"the store of the world is gone: {error}"), float("inf")))
         receiver.close(SETTLE_S if self._failures or thread.is_alive() else self._timeout_s)
         self._line.flag.close()
-        torch.set_num_threads(threads)
+        torch.set_num_threads(num_threads_before)
         return self._build_execution()
 
     def _keep(self, rank: int, observation: Observation) -> None:
         self._observations[rank].append(self._monitor.keep(observation))
 
-    def _report_receiver_error(self, error: Exception) -> None:
+    def _report_error(self, error: Exception) -> None:
         with suppress(dist.DistError):  # without a store the run has failed already
             say_failed(self._line, as_failure("the receiver of snapshots", error))
 
@@ -191,7 +190,8 @@ class _Leader:
     def _read_messages(self, rank: int) -> list:
         """Return the messages that have arrived from a rank so far."""
         try:
-            keys = (f"said {rank}/{number}" for number in range(self._store.add(f"claimed {rank}", 0)))
+            num_claimed = self._store.add(f"claimed {rank}", 0)  # a rank claims a number before it writes the message
+            keys = (f"said {rank}/{number}" for number in range(num_claimed))
             return [self._store.get(key) for key in keys if self._store.has(key)]
         except dist.DistError:
             return []
@@ -229,7 +229,7 @@ def _select_messages(kind: type, *logs: Sequence[Message]) -> list:
 
 
 def _correct_times(snapshots: list[Observation], messages: Sequence[Message]) -> list[Observation]:
-    """Return the snapshots of one rank, with corrected host times once the rank has finished."""
+    """Replace the provisional times of a rank's snapshots by the final ones, which its `Finished` message has."""
     observed_s = [time_s for finished in _select_messages(Finished, messages) for time_s in finished.observed_s]
     if len(observed_s) != len(snapshots):  # the rank has not finished, or the run has failed since
         return snapshots

@@ -62,9 +62,6 @@ class StoreLine:
     Args:
         send_snapshot: sends a snapshot to rank 0, or keeps it if this is rank 0.
         flag: tells the rank to stop for an evaluation.
-
-    Attributes:
-        sent: the messages of this rank, if it is rank 0, which keeps them.
     """
 
     def __init__(
@@ -76,7 +73,7 @@ class StoreLine:
         self._rank = rank
         self._num_ranks = job.crew.num_workers
         self._arrived: Counter[str] = Counter()  # how often this rank has reached the barrier of each name
-        self.sent: list[Message] = []
+        self.sent: list[Message] = []  # rank 0 keeps its own messages here
         self.clock = WorldClock(store, rank, job.clocks)
 
     def say(self, message: Message) -> None:
@@ -93,9 +90,10 @@ class StoreLine:
         """Wait until all ranks have arrived; see `Line.ask`. For "start", return the time at which the run starts."""
         number = self._arrived[arrived.place]
         self._arrived[arrived.place] += 1
-        key = f"{arrived.place} {number}"
-        if self._store.add(key, 1) == (arrived.num_ranks or self._num_ranks):  # the last rank opens the barrier
-            self._store.put(f"{key} all", None)
+        key = f"{arrived.place} {number}"  # such as "meet 3": it counts the ranks that have arrived
+        is_last = self._store.add(key, 1) == (arrived.num_ranks or self._num_ranks)
+        if is_last:
+            self._store.put(f"{key} all", None)  # opens the barrier
             self._store.delete(key)
             self._store.delete(f"{arrived.place} {number - 1} all")  # every rank has left the previous barrier
         self._store.wait(f"{key} all", timeout_s or None)
@@ -109,11 +107,11 @@ class WorldPlace(RankPlace):
     """The `Place` of a rank under a launcher. It reaches the other ranks through the store."""
 
     def __init__(self, rank: int, name: str, crew: Crew, line: StoreLine, store: WorldStore) -> None:
-        super().__init__(
-            rank, name, crew, line, StoreCounters(store), StoreLocks(store, rank, crew.timeout_s), line.flag
-        )
+        locks = StoreLocks(store, rank, crew.timeout_s)
+        super().__init__(rank, name, crew, line, StoreCounters(store), locks, line.flag)
         self._clock = line.clock
-        # Torch keeps the meter until the process ends, and a strong reference would keep the store's port open.
+        # The meter gets this function, and torch keeps the meter forever. A strong reference to the clock would then
+        # keep the clock's store alive, and its port open.
         self.waits.to_common_clock = partial(WorldClock.convert_midway, weakref.proxy(line.clock))
         self._store = store
         self._send = line.send_snapshot
@@ -127,7 +125,7 @@ class WorldPlace(RankPlace):
 
     def _write_value(self, key: str, value: Any) -> None:
         self._store.put(f"value {key}", value)
-        self._store.wait(f"value {key}")  # the store does not confirm a write, which a message could overtake
+        self._store.wait(f"value {key}")  # `put` is not confirmed, so a later message could arrive before the value
 
     def _read_value(self, key: str) -> Any:
         return self._store.get(f"value {key}") if self._store.has(f"value {key}") else None
@@ -167,8 +165,9 @@ class WorldPlace(RankPlace):
         """Send a snapshot to rank 0, with a provisional time on rank 0's clock."""
         with self._sending:
             self.observed_s.append(observation.host_s)
-            self._send(replace(observation, host_s=float(self._clock.of_rank_0(np.array(observation.host_s)))))
-        if observation.parameters.nbytes >= MAPPED_BYTES:  # a large snapshot, which rank 0 keeps on disk
+            rank_0_time_s = float(self._clock.of_rank_0(np.array(observation.host_s)))
+            self._send(replace(observation, host_s=rank_0_time_s))
+        if observation.parameters.nbytes >= MAPPED_BYTES:  # rank 0 takes a while to write such a large snapshot to disk
             wait_for_snapshots(self._store)
 
 
@@ -183,7 +182,7 @@ def work(job: Job, rank: int, line: StoreLine, store: WorldStore, own: Callable[
 
 
 def _run_rank(job: Job, program: Program, rank: int, line: StoreLine, store: WorldStore) -> None:
-    hook = sys.excepthook
+    hook = sys.excepthook  # torch wraps it when it makes a process group
     crew = job.crew
     pin(crew.cpus[rank])  # pins only this thread
     torch.set_num_threads(crew.intra_op_threads)
@@ -191,16 +190,16 @@ def _run_rank(job: Job, program: Program, rank: int, line: StoreLine, store: Wor
     with answer_questions(store, rank, lambda: place.shown_bytes[0]):
         with enter_worker_context(program, place):
             import_optimizers()
-            warm_up_model(program, crew.devices is None)
+            warm_up_model(program, trains_on_cpu=crew.devices is None)
             data_warning = warn_about_other_samples(program.problem)
             program = move_program(program, place.device)
             place.ask(Arrived("ready"))  # wait for all ranks first, so that the library's rendezvous cannot time out
             meter = connect(store.group("ranks"), program, place)
             ledger = train(program, place, meter, data_warning)
-        line.clock.compare()  # the second comparison; all times are then converted to rank 0's clock
+        line.clock.compare()  # with the comparison at the start, this lets all times be converted to rank 0's clock
         observed_s = line.clock.of_rank_0(np.array(place.observed_s)).tolist()
-        line.say(Finished(line.clock.moved(ledger), {}, place.interleaving, place.measures, observed_s))
+        line.say(Finished(line.clock.moved(ledger), {}, place.interleaving, place.measures, observed_s))  # no placement
         place.ask(Arrived("end"))
     gloo_threads.release()
     dist.destroy_process_group()
-    sys.excepthook = hook  # undo torch's wrapper of the hook
+    sys.excepthook = hook

@@ -42,25 +42,30 @@ class SnapshotSender:
     def send(self, observation: Observation) -> None:
         """Send a snapshot. The call waits for rank 0 only if the snapshot has many chunks."""
         packed, tensors = self._packer.pack(observation)  # the large tensors are separate, and follow in chunks
-        key = f"snapshot {self._store.add('snapshots', 1) - 1}"
+        key = _claim_key(self._store)
         self._store.put(key, (self._rank, packed, [(tensor.shape, tensor.dtype) for tensor in tensors]))
         views = [bytes_of(tensor) for tensor in tensors]
         chunks = (view[at : at + CHUNK_BYTES] for view in views for at in range(0, len(view), CHUNK_BYTES))
         for number, chunk in enumerate(chunks):
-            if number >= CHUNKS_AHEAD:
+            if number >= CHUNKS_AHEAD:  # wait until rank 0 has taken an earlier chunk
                 self._store.take(f"{key} taken {number - CHUNKS_AHEAD}")
             self._store.put(f"{key} chunk {number}", bytes(chunk))
 
 
+def _claim_key(store: WorldStore) -> str:
+    """Return the key under which rank 0 expects the next snapshot or note of any rank."""
+    return f"snapshot {store.add('snapshots', 1) - 1}"
+
+
 def send_note(store: WorldStore, note: Note) -> None:
     """Send rank 0 a note of this rank's bytes or measures, in turn with the snapshots."""
-    store.put(f"snapshot {store.add('snapshots', 1) - 1}", note)
+    store.put(_claim_key(store), note)
 
 
 def wait_for_snapshots(store: WorldStore) -> None:
     """Wait until rank 0 has all snapshots in flight, so that ranks that paused together continue together."""
     waited = 0  # the number of snapshots that rank 0 is known to have
-    while (sent := store.add("snapshots", 0)) > waited:
+    while (sent := store.add("snapshots", 0)) > waited:  # adding 0 reads the counter, which may grow during a wait
         store.wait(f"snapshot {sent - 1} done")
         waited = sent
 
@@ -93,7 +98,7 @@ class SnapshotReceiver:
     def close(self, timeout_s: float | None) -> None:
         """Receive the snapshots that were sent, and stop. The timeout covers a rank that died while sending."""
         with suppress(dist.DistError):
-            self._store.put(f"snapshot {self._store.add('snapshots', 1) - 1}", None)
+            self._store.put(_claim_key(self._store), None)  # None ends the thread, after all earlier snapshots
             self._thread.join(timeout_s)
 
     def _receive(self) -> None:
@@ -120,7 +125,8 @@ class SnapshotReceiver:
             yield chunk
 
     def _write_tensor(self, chunks: Iterator[bytes], shape: torch.Size, dtype: torch.dtype) -> TensorFile:
-        tensor_chunks = (next(chunks) for _ in range(0, shape.numel() * dtype.itemsize, CHUNK_BYTES))
+        size_bytes = shape.numel() * dtype.itemsize  # the chunks of all tensors come in a row, so take only this one's
+        tensor_chunks = (next(chunks) for _ in range(0, size_bytes, CHUNK_BYTES))
         return TensorFile.write(tensor_chunks, shape, dtype, self._folder)
 
 

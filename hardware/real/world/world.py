@@ -31,7 +31,6 @@ class World:
     """One rank's view of its world.
 
     Args:
-        launcher: the launcher's name.
         rank: 0 .. size - 1; rank 0 checks, records and reports, the others only work.
         size: the number of ranks.
         local_rank: its number on its host.
@@ -40,8 +39,8 @@ class World:
         attempt: how often torchrun has started this world before.
         is_one_host: whether the launcher says that all ranks share a host.
         is_in_agent: whether the store is torchrun's own.
-        planned_hosts: if not 0, this only describes the world of another job on this many hosts, and cannot train.
-        planned_gpus: the number of GPUs that this other job has with hardware=gpus; 0 if unknown.
+        planned_hosts: 0 for a real world. Otherwise this only describes a future job on this many hosts (`plan_world`).
+        planned_gpus: the number of GPUs that this future job has with hardware=gpus; 0 if unknown.
     """
 
     launcher: str
@@ -60,7 +59,7 @@ class World:
 
 def plan_world(size: int, num_hosts: int) -> World:
     """Return the world that submitit starts for another job."""
-    return World(SUBMITIT, 0, size, 0, LOOPBACK, 0, hosts_store=False, planned_hosts=num_hosts)
+    return World(SUBMITIT, 0, size, local_rank=0, address=LOOPBACK, port=0, hosts_store=False, planned_hosts=num_hosts)
 
 
 @contextmanager
@@ -84,9 +83,9 @@ def find_world(environment: Mapping[str, str]) -> World | None:
         return _read_torchrun_world(environment)
     if "SLURM_PROCID" not in environment:
         return None
-    # A batch script has the variables of task 0, but only srun starts the other tasks.
-    is_script = "SLURM_JOB_NODELIST" in environment and "SLURM_STEP_NUM_TASKS" not in environment
-    return None if is_script and count_slurm_tasks(environment) > 1 else _read_srun_world(environment)
+    # Slurm gives a batch script the variables of task 0. But without srun no other task runs, so there is no world.
+    is_batch_script = "SLURM_JOB_NODELIST" in environment and "SLURM_STEP_NUM_TASKS" not in environment
+    return None if is_batch_script and count_slurm_tasks(environment) > 1 else _read_srun_world(environment)
 
 
 def count_slurm_tasks(environment: Mapping[str, str]) -> int:
@@ -128,7 +127,7 @@ def _read_torchrun_world(environment: Mapping[str, str]) -> World:
         port=int(environment["MASTER_PORT"]),
         hosts_store=rank == 0 and not is_in_agent,
         attempt=int(environment.get("TORCHELASTIC_RESTART_COUNT", 0)),
-        is_one_host=local_size == environment["WORLD_SIZE"] if local_size else _is_local(environment),
+        is_one_host=(local_size == environment["WORLD_SIZE"]) if local_size else _is_local(environment),
         is_in_agent=is_in_agent,
     )
 
@@ -143,6 +142,7 @@ def _read_srun_world(environment: Mapping[str, str]) -> World:
     nodes = read_variable("NODELIST", "localhost")
     step_number = 100 * job + int(environment.get("SLURM_STEP_ID", 0))  # gives jobs and steps different ports
     has_one_node = not re.search(r",|\[\w+-", nodes)  # Slurm writes several nodes as "one,two" or "gpu[1-2]"
+    is_named = nodes != "localhost"  # if Slurm names no node, only MASTER_ADDR can tell whether there are other hosts
     return World(
         launcher=SRUN,
         rank=rank,
@@ -151,7 +151,7 @@ def _read_srun_world(environment: Mapping[str, str]) -> World:
         address=environment.get("MASTER_ADDR") or first_host(nodes),
         port=int(environment.get("MASTER_PORT") or FIRST_PORT + step_number % PORTS),
         hosts_store=rank == 0,
-        is_one_host=has_one_node and (nodes != "localhost" or _is_local(environment)),
+        is_one_host=has_one_node and (is_named or _is_local(environment)),
     )
 
 

@@ -6,7 +6,8 @@ time, as NTP does (Mills, RFC 5905, section 8, with two time stamps instead of f
     asked at a, answered with t, heard at b     offset = t - (a + b) / 2, wrong by (b - a) / 2 at most
 
 The quickest of several answers counts. Between the two comparisons, clocks are assumed to drift apart evenly.
-In a long run a rank also asks when it thins a log (`timing/thinning.py`): all ranks must keep the same windows.
+A rank also asks during a long run ("midway"), when it drops old records: `timing/thinning.py` keeps only those in
+certain windows of time, and these must be the same moments on all hosts.
 
 The split between idle time and communication is as uncertain as the offset.
 """
@@ -35,10 +36,7 @@ LEAD_S = 0.02  # seconds from rank 0's decision until the clock starts, so that 
 
 
 class WorldClock:
-    """One rank's conversion to rank 0's clock.
-
-    Args:
-        clocks: the name of the clock that each rank reads; equal names are one clock.
+    """One rank's conversion to rank 0's clock. `clocks` names the clock of each rank; equal names are one clock.
 
     Attributes:
         readings: for each comparison this rank's time, the offset to add, and the offset's largest error, in seconds.
@@ -47,9 +45,10 @@ class WorldClock:
     def __init__(self, store: WorldStore, rank: int, clocks: Sequence[str]) -> None:
         self._store = store
         self._rank = rank
-        with_rank_0, *foreign = together(clocks)
+        with_rank_0, *foreign = together(clocks)  # the ranks of each clock
         self._askers = [ranks[0] for ranks in foreign]  # the first rank of each other clock asks for all its ranks
-        self._asker = next((ranks[0] for ranks in foreign if rank in ranks), None)  # None on rank 0's own clock
+        # the rank that asks for this one; None if this rank reads rank 0's clock
+        self._asker = next((ranks[0] for ranks in foreign if rank in ranks), None)
         assert 0 in with_rank_0
         self.readings: list[tuple[float, float, float]] = []
         self._midway: list[tuple[float, float, float]] = []  # the readings of this rank alone, during the run
@@ -62,17 +61,20 @@ class WorldClock:
         if self._rank == 0:
             for other in self._askers:
                 self._answer(f"clock {other} {number}")
+        if self._asker is None:  # this rank reads rank 0's clock, so there is no offset and no error
+            self.readings.append((time.perf_counter(), 0.0, 0.0))
+            return
+        key = f"clock {self._asker} {number}"
         if self._rank == self._asker:
-            self._store.put(f"clock {self._rank} {number}", self._ask(f"clock {self._rank} {number}"))
-        asker = self._asker
-        reading = (time.perf_counter(), 0.0, 0.0) if asker is None else self._store.get(f"clock {asker} {number}")
-        self.readings.append(reading)
+            self._store.put(key, self._ask(key))
+        self.readings.append(self._store.get(key))
 
     def start_s(self) -> float:
         """Return the time at which the run starts, on this rank's clock. Rank 0 chooses the time."""
         if self._rank == 0:
             self._store.put("start", time.perf_counter() + LEAD_S)
-        return float(self._store.get("start")) - self.readings[-1][1]  # minus the latest offset
+        _, offset_s, _ = self.readings[-1]
+        return float(self._store.get("start")) - offset_s
 
     def of_rank_0(self, own_s: np.ndarray) -> np.ndarray:
         """Convert times of this rank's clock to rank 0's clock."""
@@ -91,7 +93,7 @@ class WorldClock:
     @contextmanager
     def answer_in_background(self) -> Iterator[None]:
         """Let a thread of rank 0 answer `convert_midway` until the context ends."""
-        if self._rank or not self._askers:
+        if self._rank != 0 or not self._askers:
             yield
             return
         thread = threading.Thread(target=self._answer_midway, name="clocks", daemon=True)
@@ -134,7 +136,8 @@ class WorldClock:
     def _read_midway(self) -> tuple[float, float, float]:
         """Return a reading during the run, which extrapolates the drift so far.
 
-        If it is due, rank 0 is asked too. Rank 0 is busy, so its answer corrects the offset only beyond its own error.
+        If a question is due, rank 0 is asked too. It is busy now, so its answer is imprecise. The extrapolated offset
+        is therefore kept, and only clamped to the range of the answer plus or minus its error.
         """
         first_s, first_offset_s, error_s = self.readings[0]
         now_s = time.perf_counter()
@@ -160,7 +163,7 @@ class WorldClock:
             heard_s = time.perf_counter()
             answer_s = self._store.take(f"{key}/{question}/answer")
             self._store.delete(f"{key}/{question}")
-            answers.append(((heard_s - asked_s) / 2, (asked_s + heard_s) / 2, answer_s))
+            answers.append(((heard_s - asked_s) / 2, (asked_s + heard_s) / 2, answer_s))  # error, own time, answer
         error_s, own_s, answer_s = min(answers)
         return own_s, answer_s - own_s, error_s
 

@@ -44,9 +44,7 @@ MESSAGES = Decoder(Card, Job, Message, SentNote, MeasuredNote, Conclusion, Tally
 class WorldStore:
     """One process's connection to the store, which any of its threads may use.
 
-    Args:
-        store: torch's own store. Each thread gets a connection of its own, since a waiting thread blocks others on the
-            same one.
+    `store` is torch's own store. Each thread gets its own connection to it, since a wait blocks the whole connection.
     """
 
     def __init__(self, store: dist.Store) -> None:
@@ -83,8 +81,9 @@ class WorldStore:
         """
         self.wait(key, timeout_s)
         head = self._mine.get(key)
-        further_keys = (f"{key}/{number}" for number in range(1, int.from_bytes(head[:8], "little")))
-        try:
+        num_chunks = int.from_bytes(head[:8], "little")
+        further_keys = (f"{key}/{number}" for number in range(1, num_chunks))
+        try:  # a foreign value may claim chunks that do not exist; `takewhile` avoids waiting for them
             return MESSAGES.decode(b"".join([head[8:], *map(self._mine.get, takewhile(self.has, further_keys))]))
         except NoData as error:
             fix = "give all ranks one version of Twinclock, and a port that no other program writes to"
@@ -95,7 +94,7 @@ class WorldStore:
         value = self.get(key)
         self.delete(key)
         number = 1
-        while self.delete(f"{key}/{number}"):
+        while self.delete(f"{key}/{number}"):  # the further chunks of a large value
             number += 1
         return value
 
@@ -109,7 +108,7 @@ class WorldStore:
         Raises:
             TimeoutError: if the wait exceeds `timeout_s`.
         """
-        while timeout_s is None:
+        while timeout_s is None:  # without a limit, repeat a long wait until it succeeds
             with suppress(TimeoutError):
                 return self.wait(key, FOREVER_S)
         try:
@@ -151,7 +150,7 @@ def store_of(world: World) -> WorldStore:
         if not world.hosts_store:
             _wait_for_store(address, world.port)
         listener = None
-        if is_private and world.hosts_store:
+        if is_private and world.hosts_store:  # torch would listen on all interfaces, unless it is given a socket
             listener = socket.create_server((address, world.port), backlog=4096)
         store = dist.TCPStore(
             address,
@@ -179,9 +178,10 @@ def _wait_for_store(address: str, port: int) -> None:
     wait_s = KNOCK_S
     while time.monotonic() < deadline_s:
         with suppress(OSError), socket.create_connection((address, port), min(JOIN_S, 10.0)) as knock:
-            if knock.getsockname() != knock.getpeername():  # TCP may connect a socket to itself
+            if knock.getsockname() != knock.getpeername():  # if nothing listens, TCP may connect a socket to itself
                 return
-        time.sleep(wait_s := min(1.1 * wait_s, 20 * KNOCK_S))
+        wait_s = min(1.1 * wait_s, 20 * KNOCK_S)
+        time.sleep(wait_s)
     raise TimeoutError(f"rank 0 has not answered within {JOIN_S:g} s: see what it printed, and check the firewall")
 
 
@@ -203,7 +203,8 @@ class StoreCounters:
     def count(self, samples: int, updates: int, alone: bool = False) -> tuple[int, int]:
         """Add to `samples` and `updates`, and return their previous values. `alone` is ignored.
 
-        Both change at once until their common counter is full. From then on another rank may count between the two.
+        The key "counters" holds `(samples << UPDATE_BITS) + updates`, so that one atomic `add` counts both. Before it
+        can overflow, it counts as full. The excess then goes to two further counters, which change one after the other.
         """
         packed_samples = 0 if self._is_full else min(samples, FULL_SAMPLES)
         packed_updates = 0 if self._is_full else min(updates, FULL_UPDATES)
