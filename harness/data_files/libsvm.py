@@ -31,7 +31,6 @@ def read(
     Features count from 1 in these files, or from 0 if any of them has a feature 0.
 
     Args:
-        dtype: the dtype of the values.
         normalize: whether to divide each row by its Euclidean norm.
 
     Returns:
@@ -40,12 +39,13 @@ def read(
     Raises:
         UserError: if a file cannot be read, is empty, or is not LIBSVM text; the message names the line.
     """
-    kind = f"libsvm {dtype} {normalize}"
-    parsed = [kept(path, kind, partial(_parse, dtype=dtype, normalize=normalize)) for path in paths]
-    base = min(1, *(int(arrays["ends"][0]) for arrays in parsed))  # "ends" has a file's smallest and largest index
-    num_features = 1 + max(int(arrays["ends"][1]) for arrays in parsed) - base
+    format_name = f"libsvm {dtype} {normalize}"  # `kept` parses a file, or loads the result cached under this name
+    parsed = [kept(path, format_name, partial(_parse, dtype=dtype, normalize=normalize)) for path in paths]
+    index_ranges = [arrays["ends"].tolist() for arrays in parsed]  # each file's smallest and largest feature index
+    first_index = min(1, *(smallest for smallest, _ in index_ranges))
+    num_features = 1 + max(largest for _, largest in index_ranges) - first_index
     for arrays in parsed:
-        arrays["indices"] -= base
+        arrays["indices"] -= first_index
     return [(_build_rows(arrays, num_features), torch.from_numpy(arrays["labels"])) for arrays in parsed]
 
 
@@ -82,29 +82,31 @@ def _build_rows(arrays: Arrays, num_features: int) -> SparseRows:
 def _parse(path: Path, dtype: torch.dtype, normalize: bool) -> Arrays:
     """Parse labels and rows, with feature indices as in the file. `ends` holds the smallest and the largest index."""
     arrays = _parse_text(path)
-    ends = arrays["indices"].min(), arrays["indices"].max()
-    rows = _build_rows(arrays, int(ends[1]) + 1)
+    smallest, largest = arrays["indices"].min(), arrays["indices"].max()
+    rows = _build_rows(arrays, num_features=int(largest) + 1)
     rows = rows.normalized(dtype) if normalize else rows.to(dtype)
-    # NumPy puts large arrays into huge pages, torch does not: without a copy, this run would be slower than later ones.
-    return arrays | {"values": rows.values.numpy().copy(), "ends": np.array(ends)}
+    # Copy the values into NumPy's memory. Its huge pages make training as fast as in later runs, which load the cache.
+    return arrays | {"values": rows.values.numpy().copy(), "ends": np.array([smallest, largest])}
 
 
 def _parse_text(path: Path) -> Arrays:
-    arrays = Growing(path, _ARRAYS)
+    """Return a file's labels, and its rows as the three arrays of a CSR matrix."""
+    arrays = Growing(path, _ARRAYS)  # `end` returns free room in an array, and `fill` records how much of it was used
     rows = nonzeros = 0
-    arrays.end("indptr", 1)[0] = 0  # the first row begins at 0
+    arrays.end("indptr", room=1)[0] = 0  # the first row begins at 0
     arrays.fill(share=1.0, indptr=1)
     for block in blocks(path):
         text = np.frombuffer(block.text, np.uint8)
-        by_row = (arrays.end(name, len(text) // 2) for name in ("labels", "indptr"))  # a row has 2 bytes or more
-        by_nonzero = (arrays.end(name, len(text) // 4) for name in ("indices", "values"))  # a pair has 4 or more
-        new_rows, end, error_at = parse(text, nonzeros, *by_row, *by_nonzero)
+        # A row takes at least 2 bytes of text, and a pair at least 4. The compiled `parse` writes into these buffers.
+        row_buffers = (arrays.end(name, room=len(text) // 2) for name in ("labels", "indptr"))
+        pair_buffers = (arrays.end(name, room=len(text) // 4) for name in ("indices", "values"))
+        new_rows, total_nonzeros, error_at = parse(text, nonzeros, *row_buffers, *pair_buffers)
         if error_at >= 0:
             raise _explain_bad_line(path, block, error_at)
-        new_nonzeros = end - nonzeros
+        new_nonzeros = total_nonzeros - nonzeros
         arrays.fill(block.share, labels=new_rows, indptr=new_rows, indices=new_nonzeros, values=new_nonzeros)
         rows = rows + new_rows
-        nonzeros = end
+        nonzeros = total_nonzeros
         if rows > MOST:
             raise UserError(f"{path} has more than {MOST:,} rows: use fewer rows")
     if not nonzeros:

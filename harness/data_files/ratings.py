@@ -21,7 +21,7 @@ from harness.data_files.user_names import note_doubtful_users
 from harness.errors import UserError
 
 _COLUMNS = {"users": np.int64, "items": np.int64, "values": np.float64}
-_KIND = "ratings, notes and names"  # the name of the format in the cache
+_KIND = "ratings, notes and names"  # the name of this format in the cache in which `kept` stores parsed files
 _ROW = np.dtype(list(_COLUMNS.items()))
 _THOUSANDS = re.compile(r"\d,\d{3}(?!\d)")  # a comma that may separate thousands, as in 1,234
 _DECIMALS = re.compile(r"\d,(\d{1,2}|\d{4,})(?!\d)")  # a comma that can only be a decimal comma, as in 2,5
@@ -51,30 +51,32 @@ def read_user_names(path: Path) -> list[str]:
 
 
 def _parse(path: Path) -> Arrays:
-    """Return a file's columns for the cache. With text ids, "names" and "notes" hold lines about users as bytes."""
+    """Return a file's columns. With text ids, "names" has the users' ids and "notes" warnings, as lines of UTF-8."""
     form = _detect_layout(path, next((block.text.decode() for block in blocks(path)), ""))
-    ratings, names, with_commas = _read_integer_ids(path, form) or read_text_ids(path, form)
-    if _THOUSANDS.search(with_commas) and not _DECIMALS.search(with_commas):
+    ratings, names, comma_examples = _read_integer_ids(path, form) or read_text_ids(path, form)
+    if _THOUSANDS.search(comma_examples) and not _DECIMALS.search(comma_examples):
         raise UserError(f"{path} has numbers such as 1,234, which may be 1234 or 1.234: write them without the comma")
     _check_pairs(path, ratings, names)
     arrays = dict(vars(ratings))
     if names:
-        for key, lines in {"notes": note_doubtful_users(names[0]), "names": names[0]}.items():
+        user_names, _ = names
+        for key, lines in {"notes": note_doubtful_users(user_names), "names": user_names}.items():
             if lines:
                 arrays[key] = np.frombuffer("\n".join(lines).encode(), np.uint8)
     return arrays
 
 
 def _read_integer_ids(path: Path, form: Layout) -> tuple[Ratings, None, str] | None:
-    """Return what `read_text_ids` does, but faster and without names; None unless NumPy finds ratings with int ids."""
-    arrays = Growing(path, _COLUMNS)
+    """Return the ratings, no names, and examples of numbers with commas; None if `read_text_ids` is needed."""
+    arrays = Growing(path, _COLUMNS)  # `end` returns free room in an array, and `fill` records how much of it was used
     rows = 0
-    with_commas = []
+    comma_examples = []
     for block in blocks(path):
         text = block.text.decode()
         if form.separator != ",":
-            with_commas += [match[0] for pattern in (_THOUSANDS, _DECIMALS) if (match := pattern.search(text))]
-        lines = text.split("\n")[max(0, form.first_line - block.line) :]
+            matches = (_THOUSANDS.search(text), _DECIMALS.search(text))
+            comma_examples += [match[0] for match in matches if match]
+        lines = text.split("\n")[max(0, form.first_line - block.line) :]  # without the title and the header
         try:
             table = _parse_columns([line for line in lines if line.strip(NOTHING)], form)
         except ValueError:
@@ -85,10 +87,11 @@ def _read_integer_ids(path: Path, form: Layout) -> tuple[Ratings, None, str] | N
         rows += len(table)
     if not rows:
         raise UserError(f"{path} holds no ratings: fetch or convert it again")
-    return Ratings(**arrays.whole()), None, " ".join(with_commas)
+    return Ratings(**arrays.whole()), None, " ".join(comma_examples)
 
 
 def _detect_layout(path: Path, text: str) -> Layout:
+    """Return the layout of a file that begins with this text, or else raise an error that quotes its first line."""
     lines = text.split("\n", 100)[:100]
     form = layout(lines)
     if form is None:
@@ -111,14 +114,9 @@ def _parse_columns(lines: list[str], form: Layout) -> np.ndarray:
         lines = [line.replace(",", ".") for line in lines]
     if form.separator == "::":  # NumPy supports only separators of one character
         lines = [line.replace("::", "\t") for line in lines]
+    delimiter = "\t" if form.separator == "::" else form.separator
     read: Callable[[list[str]], np.ndarray] = partial(
-        np.loadtxt,
-        dtype=_ROW,
-        delimiter="\t" if form.separator == "::" else form.separator,
-        usecols=form.columns,
-        comments=None,
-        quotechar='"',
-        ndmin=1,
+        np.loadtxt, dtype=_ROW, delimiter=delimiter, usecols=form.columns, comments=None, quotechar='"', ndmin=1
     )
     try:
         table = read(lines)
@@ -132,10 +130,10 @@ def _parse_columns(lines: list[str], form: Layout) -> np.ndarray:
 def _check_pairs(path: Path, ratings: Ratings, names: list[list[str]] | None) -> None:
     """Refuse a file in which a user rates an item twice. `names` has the text ids of the users and of the items."""
     items, item_indices = numbered(ratings.items)
-    pairs = numbered(ratings.users)[1] * len(items) + item_indices
-    distinct, first = np.unique(pairs, return_index=True)
+    pairs = numbered(ratings.users)[1] * len(items) + item_indices  # one number for each pair of a user and an item
+    distinct, first_rows = np.unique(pairs, return_index=True)
     if len(distinct) < len(pairs):
-        repeat = np.setdiff1d(np.arange(len(pairs)), first)[0]
-        ids = ratings.users[repeat], ratings.items[repeat]
-        user, item = (names[0][ids[0]], names[1][ids[1]]) if names else ids
+        repeat = np.setdiff1d(np.arange(len(pairs)), first_rows)[0]  # the first row whose pair has occurred before
+        user_id, item_id = ratings.users[repeat], ratings.items[repeat]
+        user, item = (names[0][user_id], names[1][item_id]) if names else (user_id, item_id)
         raise UserError(f"{path} has two ratings of item {item} by user {user}: keep one of them")

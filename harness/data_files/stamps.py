@@ -3,8 +3,8 @@
 A stamp is "times|digest#content", and the last two parts may be missing. `has_changed` compares any two stamps.
 
     times     the sizes and time stamps of the files, which all releases have recorded
-    digest    one hash of the names, the sizes and the small files' content, and a second of the other files' times
-    content   a hash of data that the command has not written, so that a difference proves an edit
+    digest    two hashes: of the names, the sizes and the small files' content, and of the other files' time stamps
+    content   a hash of input data, which the command has not written itself, so that a difference proves an edit
 """
 
 import glob
@@ -93,7 +93,7 @@ def add_content(stamp: str, pattern: str, skipped: str) -> str:
 
 
 def add_digest(times: str, entry: str, skipped: str = os.devnull) -> str:
-    """Add a digest to the `times` of a "file:", "list:" or "tree:" entry. Saving the same content again keeps it."""
+    """Add a digest to the stamp of an entry such as "list:PATH". It stays equal if a small file is saved unchanged."""
     kind, _, path = entry.partition(":")
     is_code = kind == "file" and path.endswith(".py")  # its stamp is a hash already
     if kind not in ("file", "list", "tree") or times in ("", UNKNOWN) or is_code:
@@ -134,14 +134,15 @@ def has_changed(then: str, now: str, has_moved: bool = False) -> bool:
     if content_then and content_now:
         if content_then != content_now:
             return True
-        if not content_now.startswith(_PARTIAL):
+        if not content_now.startswith(_PARTIAL):  # equal hashes prove equal content only if they cover all of it
             return False
-    if digest_then and digest_now:  # a digest is a list of two hashes, of which only the second covers time stamps
+    if digest_then and digest_now:  # moved files have new time stamps, so then only a digest's first hash counts
         return digest_then[0] != digest_now[0] if has_moved else digest_then != digest_now
     return times_then != times_now and not has_moved
 
 
 def _split_stamp(stamp: str) -> tuple[str, list[str], str]:
+    """Return a stamp's times, the two hashes of its digest, and its content hash. Missing parts are empty."""
     rest, _, content = stamp.partition(_CONTENT)
     times, *digest = rest.split(_DIGEST)
     return times, digest, content
@@ -151,9 +152,9 @@ def _digest_files(files: list[str], root: str) -> str:
     """Return the digest of files. Rare types are read first, so that a `stats.json` is read among many pictures."""
     suffixes = {file: os.path.splitext(file)[1] for file in files}
     counts = Counter(suffixes.values())
-    base = root if os.path.exists(root) else os.path.commonpath(files or [root])
-    contents = []
-    times = []
+    base = root if os.path.exists(root) else os.path.commonpath(files or [root])  # `root` may be a glob pattern
+    contents = []  # for the first hash: each file's relative name, and the hash of its content or else its size
+    times = []  # for the second hash: the time stamps of the files that are not read
     left_bytes = HASHED_BYTES
     for number, file in enumerate(sorted(files, key=lambda file: (counts[suffixes[file]], file))):
         contents.append(file.removeprefix(base))
@@ -202,7 +203,8 @@ def _walk_files(root: str, skipped: str) -> Iterator[str]:
     yield root
     visited = {os.path.realpath(skipped)}
     for folder, folders, names in os.walk(root, followlinks=True):
-        is_new = (real := os.path.realpath(folder)) not in visited and "pyvenv.cfg" not in names  # and not a venv
-        visited.add(real)
-        folders[:] = sorted(set(folders) - _SKIPPED) if is_new else []  # `os.walk` enters only these
-        yield from (os.path.join(folder, name) for name in names if is_new)
+        real_folder = os.path.realpath(folder)
+        is_listed = real_folder not in visited and "pyvenv.cfg" not in names  # skip loops of links, and venvs
+        visited.add(real_folder)
+        folders[:] = sorted(set(folders) - _SKIPPED) if is_listed else []  # `os.walk` enters only these
+        yield from (os.path.join(folder, name) for name in names if is_listed)

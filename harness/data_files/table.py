@@ -45,27 +45,29 @@ def layout(lines: Sequence[str]) -> Layout | None:
     >>> layout(["1::31::2.5"])
     Layout(separator='::', columns=(0, 1, 2), first_line=1)
     """
-    has_title = False
+    has_skipped_line = False
     for number, line in enumerate(lines[:_HEAD], start=1):
         if not line.strip() or re.fullmatch(r'"?sep=."?', line.strip()):  # Excel's "sep=" line
             continue
         for separator in SEPARATORS:
             fields = [field.strip(" \"'").lower() for field in line.split(separator)]
             if len(fields) >= 3 and all(map(_NUMBER.fullmatch, fields[:3])):
-                return _detect_text_id_layout(lines) if has_title else Layout(separator, (0, 1, 2), number)
-            if len(fields) >= 3 and not _NUMBER.fullmatch(fields[2]) and (columns := _find_named_columns(fields)):
-                return Layout(separator, columns, number + 1)
-        has_title = True  # this line is neither a header nor a rating with numbers as ids
+                # Without a header there can be no title, so skipped lines are valid only as ratings with text ids.
+                return _detect_text_id_layout(lines) if has_skipped_line else Layout(separator, (0, 1, 2), number)
+            may_be_header = len(fields) >= 3 and not _NUMBER.fullmatch(fields[2])
+            if may_be_header and (columns := _find_named_columns(fields)):
+                return Layout(separator, columns, first_line=number + 1)
+        has_skipped_line = True  # this line is a title, or a rating with text ids
     return _detect_text_id_layout(lines)
 
 
 def _detect_text_id_layout(lines: Sequence[str]) -> Layout | None:
     """Return the layout of a table without a header whose first two lines have a number in the third column."""
-    first = [line for line in lines if line.strip()][:2]
-    for separator in SEPARATORS if first else ():
-        thirds = ("".join(line.split(separator)[2:3]).strip(" \"'") for line in first)
-        if all(map(_NUMBER.fullmatch, thirds)):
-            return Layout(separator, (0, 1, 2), 1)
+    first_lines = [line for line in lines if line.strip()][:2]
+    for separator in SEPARATORS:
+        rows = [line.split(separator) for line in first_lines]
+        if rows and all(len(cells) >= 3 and _NUMBER.fullmatch(cells[2].strip(" \"'")) for cells in rows):
+            return Layout(separator, columns=(0, 1, 2), first_line=1)
     return None
 
 
@@ -77,12 +79,15 @@ def _find_named_columns(names: Sequence[str]) -> tuple[int, int, int] | None:
         candidates = [place for place in matching if place not in columns.values()]
         if kind == "rating":
             candidates = [place for place in candidates if not _NO_RATING.search(names[place])]
-            candidates = [place for place in candidates if not _STATISTIC.match(names[place])] or candidates
+            without_statistics = [place for place in candidates if not _STATISTIC.match(names[place])]
+            candidates = without_statistics or candidates
+        # An exact name is one of the pattern's words, with at most "s" or "id" after it: item_id, but not item_name.
         exact = [place for place in candidates if re.fullmatch(f"({pattern.pattern})(s|[-_ ]?id)?", names[place])]
         if kind == "rating" and len(candidates) > 1 and not exact:  # ambiguous, such as my_rating and their_rating
             return None
-        if candidates:  # prefer item_id to item, and item to facebook_id or item_name
-            columns[kind] = min(exact or candidates, key=lambda place: not names[place].endswith("id"))
+        if best := exact or candidates:
+            id_columns = [place for place in best if names[place].endswith("id")]  # prefer item_id to item
+            columns[kind] = id_columns[0] if id_columns else best[0]
     if "user" in columns and columns.get("rating") == columns["user"] + 2:
         columns.setdefault("item", columns["user"] + 1)  # the column between user and rating
     return (columns["user"], columns["item"], columns["rating"]) if len(columns) == 3 else None

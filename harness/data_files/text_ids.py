@@ -15,7 +15,7 @@ from harness.data_files.table import NOTHING, Layout
 from harness.data_files.text import opened
 from harness.errors import UserError
 
-# Fractions, and ids rounded to scientific notation.
+# Numbers that cannot be ids: inf, fractions such as 2.5, and long ids that a spreadsheet has rounded, as in 9.78E+12.
 _NO_ID = re.compile(r"[-+]?(inf|\d*[.,]\d+|[\d.,]+e\+\d+)", re.IGNORECASE)
 _WHOLE = re.compile(r"\d+\.0+")  # pandas writes ids as 12.0 if some are missing
 
@@ -26,8 +26,9 @@ def read_text_ids(path: Path, form: Layout) -> tuple[Ratings, list[list[str]], s
     Raises:
         UserError: if a line is not a rating. The message names the first such line.
     """
-    numberings: tuple[dict[str, int], ...] = {}, {}  # the number of each user's id, and of each item's
-    numbers = (array("q"), array("q"))  # the number of each rating's user, and of its item
+    # Both pairs are (users, items). An id is numbered when it first appears, and a column has a number for each rating.
+    id_to_number: tuple[dict[str, int], ...] = {}, {}
+    columns = (array("q"), array("q"))
     values = array("d")
     with_commas = set()
     for number, line in _read_data_lines(path, form):
@@ -39,15 +40,15 @@ def read_text_ids(path: Path, form: Layout) -> tuple[Ratings, list[list[str]], s
                 raise ValueError(line)
         except (ValueError, IndexError, csv.Error) as error:
             raise not_a_rating(path, number, line) from error
-        for name, numbering, column in zip(ids, numberings, numbers, strict=True):
+        for name, numbering, column in zip(ids, id_to_number, columns, strict=True):
             column.append(numbering.setdefault(name, len(numbering)))
         if "," in rating:
             with_commas.add(rating)
-    names = [sorted(numbering) for numbering in numberings]
-    # Ids were numbered in the order of their appearance. Renumber them in the order of `names`.
-    renumbered = []
-    for numbering, sorted_names, column in zip(numberings, names, numbers, strict=True):
-        renumbered.append(np.argsort([numbering[name] for name in sorted_names])[np.array(column)])
+    names = [sorted(numbering) for numbering in id_to_number]
+    renumbered = []  # the columns, with the ids numbered in the order of `names`
+    for numbering, sorted_names, column in zip(id_to_number, names, columns, strict=True):
+        old_to_new = np.argsort([numbering[name] for name in sorted_names])  # argsort inverts this map of new to old
+        renumbered.append(old_to_new[np.array(column)])
     users, items = renumbered
     return Ratings(users, items, np.array(values)), names, " ".join(with_commas)
 

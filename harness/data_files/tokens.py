@@ -78,35 +78,37 @@ def open_shard(path: Path, bits: int | None = None) -> Shard:
         raise UserError(f"{path} cannot be read ({error.strerror}): name a readable file") from error
     if np.array(header, "<i4").tobytes().startswith(np.lib.format.MAGIC_PREFIX):
         return _open_numpy_shard(path)
-    if len(header) < 3 or header[0] not in _FORMATS:
+    if len(header) < 3 or header[0] not in _FORMATS:  # the file has no header, as in nanoGPT
         raw = np.dtype(_RAW[bits or _detect_token_bits(path, size)])
         if size % raw.itemsize:
             fix = "fetch or convert it again, or set problem.token_bits"
             raise UserError(f"{path} has {size:,} bytes, and its tokens have {raw.itemsize} each: {fix}")
-        return Shard(path, raw, 0, size // raw.itemsize)
-    version, dtype = _FORMATS[header[0]]
-    if header[1] != version:
-        raise UserError(f"{path} has version {header[1]} of llm.c's format: convert it to version {version}")
-    shard = Shard(path, np.dtype(dtype), _HEADER_BYTES, header[2])
+        return Shard(path, raw, header_bytes=0, num_tokens=size // raw.itemsize)
+    magic_number, file_version, num_tokens = header
+    version, dtype = _FORMATS[magic_number]
+    if file_version != version:
+        raise UserError(f"{path} has version {file_version} of llm.c's format: convert it to version {version}")
+    shard = Shard(path, np.dtype(dtype), _HEADER_BYTES, num_tokens)
     if size != _HEADER_BYTES + shard.num_tokens * shard.dtype.itemsize:
-        raise UserError(f"{path} has {size:,} bytes, and its header counts {header[2]:,} tokens: fetch it again")
+        raise UserError(f"{path} has {size:,} bytes, and its header counts {num_tokens:,} tokens: fetch it again")
     return shard
 
 
 def _detect_token_bits(path: Path, size: int) -> int:
     """Detect the token size in bits of a file without a header.
 
-    Vocabularies have less than 2^20 tokens, so the upper half of a 32-bit id is below 16. It is above 0 only in a large
-    vocabulary, whose lower halves are large too. In 16-bit text every second token would have to look like that.
+    The file is read as 16-bit halves. Ids are below 2^20, so in a file of wider ids every second half is below 16. It
+    is even 0, unless the vocabulary exceeds 2^16, and then some lower halves are large. 16-bit text looks like neither.
     """
     last = max(0, size - _LOOKED_AT_BYTES)  # look at the start, the middle and the end, in whole groups of 8 bytes
     parts = [np.fromfile(path, "<u2", _LOOKED_AT_BYTES // 2, offset=start // 8 * 8) for start in (0, last // 2, last)]
     halves = np.concatenate([part[: len(part) // 4 * 4] for part in parts])
     halves[halves == 0xFFFF] = 0  # the upper halves of negative ids, which are refused later
-    lower = halves[0::2].max(initial=0)
-    upper = halves[1::2].max(initial=0)
-    has_upper_halves = upper == 0 or (upper < 16 and lower >= 4096)
-    if not (lower and has_upper_halves):
+    max_lower = halves[0::2].max(initial=0)
+    max_upper = halves[1::2].max(initial=0)
+    is_large_vocabulary = max_upper < 16 and max_lower >= 4096
+    has_wide_ids = max_lower > 0 and (max_upper == 0 or is_large_vocabulary)
+    if not has_wide_ids:
         return 16
     return 32 if halves.reshape(-1, 4)[:, 2:].any() else 64  # the upper four bytes of a 64-bit id are zero
 
@@ -143,9 +145,10 @@ def cached_shard(key: str, parts: Iterable[Part], most: int | None = None) -> Sh
         if not is_intact(path):
             if has_seal(path):  # it is damaged; a file without a checksum is brand new, or from an earlier version
                 path.unlink(missing_ok=True)
-            complete_file(path, (partial(bytes_of, part) for part in parts), most and most * dtype.itemsize)
+            most_bytes = None if most is None else most * dtype.itemsize
+            complete_file(path, (partial(bytes_of, part) for part in parts), most_bytes)
             seal_file(path)
     except OSError as error:
         fix = f"{find_remedy(error)}set XDG_CACHE_HOME to another folder"
         raise UserError(f"tokens cannot be written to {path.parent} ({error.strerror}): {fix}") from error
-    return Shard(path, dtype, 0, path.stat().st_size // dtype.itemsize)
+    return Shard(path, dtype, header_bytes=0, num_tokens=path.stat().st_size // dtype.itemsize)

@@ -13,9 +13,10 @@ _CURRENCY = (
 )
 _QUANTITY = re.compile(  # a sign, a currency, a number and a unit; parentheses make the number negative
     rf"(?P<sign>[-+−(]?)(?P<before>{_CURRENCY})? ?(?P<number>[-+−(]?[.,]?\d(?:[\d.,' ]*\d)?(?:[eE][-+]?\d+)?)"
+    # The unit begins with a letter or a symbol such as °. It has no digits, except a last 2 or 3 as in m2.
     r"(?P<after> ?(?:[^\W\d_]|[°℃℉‰$¢-¥฿₠-⃀㎀-㏟])(?:[^\d()]{0,15}|[^\d()]{0,6}[23]))?(?P<end>\)?)"
 )
-# A suffix that is no unit, as in the id 1001A.
+# Capitals that make a cell an id, as in 1001A. The lookahead exempts units, such as GB, V and USD.
 _CODE = re.compile(rf"(?!([KMGT]B|[KMVWL]|HP|CC|{_CURRENCY})$)[A-Z]+\d?")
 _NO_UNIT = re.compile(  # suffixes of dates, ordinals, addresses and file names
     r"(?i) ?(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)(uary|ruary|ch|il|e|y|ust|tember|ober|ember)?"
@@ -35,14 +36,15 @@ def quantity(cell: str) -> tuple[str, str] | None:
     (None, None, None, None, ('3', 'decade'))
     """
     match = _QUANTITY.fullmatch(cell) if len(cell) < 60 else None
-    if not match or ("(" in cell) != bool(match["end"]):
+    if not match or ("(" in cell) != bool(match["end"]):  # a parenthesis without its partner
         return None
-    if _CODE.fullmatch(match["after"] or "") or _NO_UNIT.fullmatch(match["after"] or ""):
+    suffix = match["after"] or ""
+    if _CODE.fullmatch(suffix) or _NO_UNIT.fullmatch(suffix):
         return None
     if match["number"].count(".") == 2 and re.search(r"\.\d\d?\.", match["number"]):  # a date or a version
         return None
     number = match["number"].replace(",", "") if _LAKHS.fullmatch(match["number"]) else match["number"]
-    unit = f"{match['before'] or ''} {(match['after'] or '').strip()}".strip()
+    unit = f"{match['before'] or ''} {suffix.strip()}".strip()
     return (match["sign"] + number).replace("(", "-"), unit.removesuffix("s") if len(unit) > 3 else unit  # no plural
 
 
@@ -54,10 +56,10 @@ def common_unit(cells: np.ndarray) -> str | None:
             if (parsed := quantity(cell)) is None:
                 return None
             units[parsed[1]] += count
-    unit = max(units, key=lambda name: (units[name], name), default=None)
-    # Bare numbers cannot mix with a factor such as k: 900 is not 900k.
-    others = set() if unit is None or unit.lower().rpartition(" ")[2] in _FACTORS else {""}
-    return unit if units.keys() <= {unit, *others} else None
+    unit = max(units, key=lambda name: (units[name], name), default=None)  # the name breaks ties
+    ends_in_factor = unit is not None and unit.lower().rpartition(" ")[2] in _FACTORS  # such as "k" or "USD million"
+    allowed_units = {unit} if ends_in_factor else {unit, ""}  # beside 850k, a bare 900 does not mean 900k
+    return unit if units.keys() <= allowed_units else None
 
 
 def without_unit(cells: np.ndarray, unit: str) -> np.ndarray:

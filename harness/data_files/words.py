@@ -75,7 +75,8 @@ def simplify_words(text: Words) -> tuple[Words, str]:
     if not changed:
         return simple, ""
     changes = f"{len(words):,} spellings became {len(simple.vocabulary):,} words"
-    for example, _ in Counter(filter(None, changed.values())).most_common(1):  # at most one
+    if most_merged := Counter(word for word in changed.values() if word).most_common(1):
+        example, _ = most_merged[0]  # the word that most of the changed spellings have become
         spellings = [repr(spelling[:30]) for spelling, word in changed.items() if word == example]
         changes += f", such as {example[:30]!r} from {', '.join(spellings[:3])}"
     return simple, changes
@@ -83,12 +84,13 @@ def simplify_words(text: Words) -> tuple[Words, str]:
 
 def _respell_words(numbers: np.ndarray, spellings: list[str]) -> Words:
     """Return a text with a new spelling for each word. Equal ones become one word, and empty ones are dropped."""
-    places = {word: place for place, word in enumerate(dict.fromkeys(filter(None, spellings)))}
-    if len(places) == len(spellings):
+    vocabulary = {word: number for number, word in enumerate(dict.fromkeys(filter(None, spellings)))}
+    if len(vocabulary) == len(spellings):  # no word is merged or dropped
         return Words(numbers, spellings)
-    no_word = END - 1  # marks the words to drop. `END` is -1, so it picks the last entry below, and stays `END`
-    renumbered = np.array([*(places.get(word, no_word) for word in spellings), END], np.int32)[numbers]
-    return Words(renumbered[renumbered != no_word], list(places))
+    dropped = END - 1  # a number that is neither a word nor `END`
+    old_to_new = [vocabulary.get(word, dropped) for word in spellings]
+    renumbered = np.array([*old_to_new, END], np.int32)[numbers]  # `END` is -1, so it indexes the appended `END`
+    return Words(renumbered[renumbered != dropped], list(vocabulary))
 
 
 def _end_at_spaces(pieces: Iterable[str]) -> Iterator[str]:

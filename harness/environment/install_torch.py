@@ -59,7 +59,7 @@ class Driver:
 
 def find_driver(library: str = "libcuda.so.1") -> Driver | None:
     """Return the NVIDIA driver, or None without one. It lists no GPUs if `cuInit` fails, as on login nodes."""
-    version = ctypes.c_int()
+    version = ctypes.c_int()  # 12040 stands for CUDA 12.4
     count = ctypes.c_int()
     try:
         cuda = ctypes.CDLL(library)
@@ -92,9 +92,9 @@ def fitting_build(driver: Driver, machine: str) -> str | None:
         machine: the architecture of the CPU, as `platform.machine` names it.
     """
     builds = [build for build in KERNELS if machine in KERNELS[build] and _parse_cuda_major(build) <= driver.cuda[0]]
-    supported = {build: sum(_supports(build, machine, gpu) for gpu in driver.gpus) for build in builds}
-    best = max(builds, key=supported.__getitem__, default=None)
-    if best and driver.gpus and not supported[best]:
+    num_supported = {build: sum(_supports(build, machine, gpu) for gpu in driver.gpus) for build in builds}
+    best = max(builds, key=lambda build: num_supported[build], default=None)
+    if best and driver.gpus and num_supported[best] == 0:
         return None
     return best
 
@@ -127,11 +127,11 @@ def choose(driver: Driver | None, machine: str) -> tuple[str, str]:
 
 
 def _parse_cuda_major(build: str) -> int:
-    return int(build.removeprefix("cu")) // 10
+    return int(build.removeprefix("cu")) // 10  # cu126 is CUDA 12.6
 
 
 def _supports(build: str, machine: str, gpu: Gpu) -> bool:
-    """Return whether a build has kernels of a GPU's major compute capability and at most its minor one."""
+    """Return whether a build has kernels that a GPU can run. One of capability 86 runs those for 80 to 86."""
     kernels = KERNELS[build][machine]
     capability = gpu.capability
     return capability not in INTEGRATED and any(capability // 10 * 10 <= kernel <= capability for kernel in kernels)
@@ -180,7 +180,8 @@ def _ensure_installed(version: str, requested: str, index: str) -> None:
 
 
 def _find_installed_build(version: str) -> str | None:
-    builds = dict(package.version.partition("+")[::2] for package in distributions(name="torch"))  # VERSION+BUILD
+    versions = (package.version.partition("+") for package in distributions(name="torch"))  # such as 2.13.0+cu126
+    builds = {release: build for release, _, build in versions}
     return (builds[version] or ON_PYPI) if version in builds else None
 
 
@@ -188,7 +189,7 @@ def _list_sources(version: str, build: str, index: str) -> list[list[str]]:
     """Return pip's arguments for each place that may have a build, its own sources first."""
     pin = f"torch=={version}+{build}"
     default_pin = f"torch==={version}" if build == ON_PYPI else pin  # == would also match VERSION+cpu
-    urls = [f"{index.rstrip('/').removesuffix('/cpu')}/{build}"]
+    urls = [f"{index.rstrip('/').removesuffix('/cpu')}/{build}"]  # `index` may be the CPU build's, or its parent
     if index not in (INDEX, *urls):
         urls.append(index)  # a mirror of one build's index may have any name
     return [[default_pin], *([pin, "--index-url", url, "--retries=1", "--timeout=15"] for url in urls)]

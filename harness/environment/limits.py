@@ -16,8 +16,8 @@ from harness.environment.system import allowed_cpus
 
 GROUPS = Path("/sys/fs/cgroup")
 PROC = Path("/proc")
-MEMORY = (("memory.max", "memory.current"), ("memory.limit_in_bytes", "memory.usage_in_bytes"))  # cgroup v2, v1
-# These hold cached files and their names. "file" and "cache" would include shared memory, which cannot be freed.
+MEMORY = (("memory.max", "memory.current"), ("memory.limit_in_bytes", "memory.usage_in_bytes"))  # files of v2 and v1
+# The entries of memory.stat that the kernel can free. "file" and "cache" would include shared memory, which it cannot.
 CACHES = ("inactive_file", "active_file", "slab_reclaimable")
 UNLIMITED = 1 << 62  # cgroup v1 writes a larger number than this for no limit
 
@@ -68,12 +68,13 @@ def allow_files_for(num_processes: int) -> None:
 
 
 def _list_free_bytes() -> Iterator[int]:
+    """Yield the bytes that are left under each limit: the machine's memory, `ulimit -v`, and the control groups."""
     reclaimable_bytes = sum(measure() for measure in _reclaimable)
     with suppress(OSError):  # a sandbox may have no /proc
         yield psutil.virtual_memory().available + reclaimable_bytes
-    soft, _ = resource.getrlimit(resource.RLIMIT_AS)  # ulimit -v
-    if soft != resource.RLIM_INFINITY:
-        yield from (soft - 1024 * size_kib for size_kib in _read_numbers(PROC / "self/status", "VmSize:"))
+    ulimit_bytes, _ = resource.getrlimit(resource.RLIMIT_AS)
+    if ulimit_bytes != resource.RLIM_INFINITY:
+        yield from (ulimit_bytes - 1024 * used_kib for used_kib in _read_numbers(PROC / "self/status", "VmSize:"))
     for folder in _list_group_folders("memory"):
         for limit_file, usage_file in MEMORY:
             limit_bytes = _read_numbers(folder / limit_file)
@@ -96,12 +97,13 @@ def _list_group_folders(controller: str) -> Iterator[Path]:
     A container often has its own group mounted at the root, although /proc still gives its path on the host.
     """
     for line in _read_lines(PROC / "self/cgroup"):
-        _, controllers, path = line.split(":", 2)
-        if controllers and controller not in controllers.split(","):  # the line of cgroup v2 names no controllers
+        _, controllers, path = line.split(":", 2)  # such as "4:cpu,cpuacct:/job" in cgroup v1, and "0::/job" in v2
+        if controllers and controller not in controllers.split(","):
             continue
-        for top in (GROUPS / controllers, GROUPS / controller) if controllers else (GROUPS, GROUPS / "unified"):
-            group = top / path.strip("/")
-            yield from (folder for folder in (group, *group.parents) if folder.is_relative_to(top))
+        mount_points = (GROUPS / controllers, GROUPS / controller) if controllers else (GROUPS, GROUPS / "unified")
+        for mount_point in mount_points:  # systems differ in which of the two they use
+            group = mount_point / path.strip("/")
+            yield from (folder for folder in (group, *group.parents) if folder.is_relative_to(mount_point))
 
 
 def _read_numbers(file: Path, name: str = "") -> list[int]:

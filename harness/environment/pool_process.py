@@ -37,7 +37,6 @@ class PoolProcess:
     """The parent's handle of a process, which starts at once.
 
     Args:
-        context: the `multiprocessing` context that starts the process.
         function: the pickle of the function that computes a job's result.
         core: the core on which the process simulates, unless a CPU quota leaves that choice to the system.
         claims: the descriptor of the pool's file of claims.
@@ -129,11 +128,8 @@ def _serve_jobs(
 
 def _measure_siblings_bytes() -> int:
     """Return the memory of the pool's other processes, which the pool frees if this one needs it."""
-    total_bytes = 0
-    for sibling in psutil.Process(os.getppid()).children():
-        if sibling.pid != os.getpid():
-            total_bytes += read_allocated_bytes(sibling.pid)
-    return total_bytes
+    processes = psutil.Process(os.getppid()).children()
+    return sum(read_allocated_bytes(process.pid) for process in processes if process.pid != os.getpid())
 
 
 def _answer_job(load_function: Callable[[], Callable[[Any], Any]], job: bytes) -> bytes:

@@ -20,9 +20,10 @@ import torch
 
 from twinclock_imports.users_modules import is_ours
 
-_KINDS = (torch.Generator, np.random.Generator, np.random.RandomState, random.Random)
+_GENERATOR_TYPES = (torch.Generator, np.random.Generator, np.random.RandomState, random.Random)
+# The libraries' global generators. `random.random` and `np.random.random` are bound methods of theirs.
 _GLOBAL = (torch.default_generator, *(getattr(module.random, "__self__", None) for module in (np.random, random)))
-_DATA = (str, bytes, int, float, torch.Tensor, np.ndarray, ModuleType, random.SystemRandom)  # types that are skipped
+_SKIPPED_TYPES = (str, bytes, int, float, torch.Tensor, np.ndarray, ModuleType, random.SystemRandom)
 _MAX_OBJECTS, _MAX_ITEMS = 20_000, 200  # bound the search, since a dataset may list millions of samples
 
 
@@ -54,10 +55,10 @@ def _find_reachable_generators(owner: object) -> list[Any]:
     visited = {id(generator): generator for generator in _GLOBAL}  # so the libraries' global generators are skipped
     while queue and len(visited) < _MAX_OBJECTS:
         value: Any = queue.popleft()
-        if id(value) in visited or issubclass(type(value), _DATA):
+        if id(value) in visited or issubclass(type(value), _SKIPPED_TYPES):
             continue
-        visited[id(value)] = value
-        if issubclass(type(value), _KINDS):
+        visited[id(value)] = value  # the reference keeps Python from reusing the id
+        if issubclass(type(value), _GENERATOR_TYPES):
             generators.append(value)
         else:
             with suppress(ValueError, ReferenceError):  # an empty cell, or a dead weak reference
@@ -74,12 +75,13 @@ def _list_referents(value: Any) -> Iterable[Any]:
         if module.partition(".")[0] in (*sys.stdlib_module_names, "torch", "numpy") or is_ours(module):
             return ()
         cells = [cell.cell_contents for cell in value.__closure__ or ()]
-        return [*cells, value.__defaults__, *map(value.__globals__.get, value.__code__.co_names)]
+        used_globals = map(value.__globals__.get, value.__code__.co_names)
+        return [*cells, value.__defaults__, *used_globals]
     if isinstance(value, MethodType):
         return [value.__self__]
     if isinstance(value, partial):
         return value.func, value.args, value.keywords
-    return [*type(value).__mro__[:-1], *getattr(value, "__dict__", {}).values()]
+    return [*type(value).__mro__[:-1], *getattr(value, "__dict__", {}).values()]  # [:-1] leaves out `object`
 
 
 def _pickle_state(generator: Any) -> bytes:

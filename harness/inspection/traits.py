@@ -70,10 +70,10 @@ class Traits:
         return 1 if self.batch_norm is None and not self.fails_on_one else 2
 
     def refuse_constraints(self, loser: str) -> None:
-        """Refuse a forward pass that writes to a parameter. `loser` names an algorithm that updates another copy."""
-        for name in self.constrained:
-            fix = "use torch.nn.utils.parametrize, or algorithm=ddp"
-            raise UserError(f"the forward pass changes the parameter {name}, which {loser} would lose: {fix}")
+        """Refuse a forward pass that writes to a parameter. `loser` names the algorithm, which would lose the write."""
+        if self.constrained:
+            cause = f"the forward pass changes the parameter {self.constrained[0]}, which {loser} would lose"
+            raise UserError(f"{cause}: use torch.nn.utils.parametrize, or algorithm=ddp")
 
     def refuse_revisited(self, parameters: Collection[str], wrapper: str) -> None:
         """Refuse a model in which one of these parameters gets several gradients in a pass, for a wrapper of torch."""
@@ -125,10 +125,11 @@ def find_traits(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
 
     # The backward pass shows which parameters get gradients, how many, and of which layout.
     sparse_tables = _find_sparse_tables(model)
-    is_sparse = dict.fromkeys(sparse_tables, True)
+    is_sparse = dict.fromkeys(sparse_tables, True)  # a table that gets no gradient still counts as sparse
     with eager(), _record_layouts(parameters, is_sparse) as visits:  # checkpointing runs the forward pass again
         sampled_gradients = backward_without_memory(model, [loss_value])
-    changed = {*buffers.copies(), *frozen_writes.written, *frozen_writes.replaced(frozen)}
+    changed = {*buffers.copies(), *frozen_writes.written, *frozen_writes.replaced(frozen)}  # buffers and frozen weights
+    sync_layers = {name: module for name, module in model.named_modules() if isinstance(module, nn.SyncBatchNorm)}
     return Traits(
         shapes={name: parameter.shape for name, parameter in parameters.items()},
         unused=tuple(name for name in parameters if name not in sampled_gradients),
@@ -140,9 +141,7 @@ def find_traits(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
         cleared=cleared,
         hooked=tuple(name for name, parameter in parameters.items() if _has_hook(parameter)),
         strided=tuple(name for name, parameter in parameters.items() if not parameter.is_contiguous()),
-        sync_batch_norms=tuple(
-            name for name, module in model.named_modules() if isinstance(module, nn.SyncBatchNorm) and module.training
-        ),
+        sync_batch_norms=tuple(name for name, layer in sync_layers.items() if layer.training),
         embeddings=embeddings_of(model),
         sparse=tuple(name for name in parameters if is_sparse.get(name)),
         densified=tuple(name for name in sparse_tables if not is_sparse[name]),
@@ -187,9 +186,9 @@ def _has_hook(parameter: nn.Parameter) -> bool:
 def embeddings_of(model: nn.Module) -> tuple[str, ...]:
     """Return the names of the embeddings' parameters, and of the last linear layer's if it is a vocabulary head."""
     tables = [module for module in model.modules() if isinstance(module, nn.Embedding | nn.EmbeddingBag)]
-    last_linear = [module for module in model.modules() if isinstance(module, nn.Linear)][-1:]
+    linears = [module for module in model.modules() if isinstance(module, nn.Linear)]
     vocabulary_sizes = {table.num_embeddings for table in tables}
-    heads = [layer for layer in last_linear if layer.out_features in vocabulary_sizes]
+    heads = [linears[-1]] if linears and linears[-1].out_features in vocabulary_sizes else []
     weights = {parameter for layer in (*tables, *heads) for parameter in layer.parameters()}
     return tuple(name for name, parameter in trainable(model).items() if parameter in weights)
 

@@ -11,19 +11,9 @@ from harness.environment.wandb_calls.receivers import PLACES, Receiver, flatten_
 from harness.errors import UserError
 
 WORKS = f"wandb.log and wandb.summary work {PLACES}"
-WITHOUT_EFFECT = (  # the methods of a run without which training can go on
-    "alert",
-    "define_metric",
-    "link_model",
-    "log_artifact",
-    "log_code",
-    "log_model",
-    "mark_preempting",
-    "pin_config_keys",
-    "save",
-    "unwatch",
-    "watch",
-)
+_UPLOADS = ("link_model", "log_artifact", "log_code", "log_model", "save")
+# The methods of a run without which training can go on.
+WITHOUT_EFFECT = (*_UPLOADS, "alert", "define_metric", "mark_preempting", "pin_config_keys", "unwatch", "watch")
 _IN_YAML = "put the setting into the YAML file of your algorithm or problem, which W&B gets as its config"
 
 
@@ -32,11 +22,7 @@ class MissingInRun(UserError, AttributeError):
 
 
 class StandInRun:
-    """A W&B run that can log and has a summary. Twinclock begins and finishes the real run.
-
-    Args:
-        find_receiver: returns the receiver of the calling place.
-    """
+    """A W&B run that can log and has a summary. Twinclock begins and finishes the real run."""
 
     disabled = False
 

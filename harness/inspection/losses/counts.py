@@ -20,7 +20,7 @@ class Rule:
     """Counts elements of one tensor of a batch's rows.
 
     Args:
-        row: the index of that tensor among the rows.
+        row: the index of that tensor in `Rows`, such as 1 for the labels of (inputs, labels).
         counted: which elements count: "other" those that differ from `value`, "at_least" those >= `value`, "number"
             those that are not nan. "sum" adds up their values, as for a mask.
         columns: the range of dimension 1 that counts, such as all but the first position of a language model, or the
@@ -47,7 +47,7 @@ class Rule:
             weights = torch.tensor(self.weights, dtype=torch.float64, device="cpu")
             weights = (weights.pin_memory() if values.is_cuda else weights).to(values.device, non_blocking=True)
             counts = counts * weights[values.long().clamp(0, len(weights) - 1)]
-        return counts[..., None].flatten(1).sum(1, dtype=torch.float64) * self.scale
+        return counts[..., None].flatten(1).sum(1, dtype=torch.float64) * self.scale  # None lets (samples,) flatten too
 
     def of(self, rows: Rows) -> float:
         """Return the count of a batch."""
@@ -55,7 +55,7 @@ class Rule:
 
 
 def candidates(rows: Rows, samples: int, labelled: Labelled | None, guess: bool) -> Iterator[Rule]:
-    """Yield the rules that a denominator may follow, the likeliest first.
+    """Yield the rules that may give the denominator of a loss's mean, the likeliest first.
 
     Args:
         rows: the rows of a batch with `samples` samples.
@@ -78,10 +78,10 @@ def candidates(rows: Rows, samples: int, labelled: Labelled | None, guess: bool)
         if guess:
             rules += [Rule(row, "sum"), Rule(row, "number"), Rule(row, "other"), Rule(row, "at_least")]
         for rule in dict.fromkeys(rules):
-            # Try without the first label first: if it is always ignored, that is right whether or not the loss shifts.
+            # A language model's loss may skip column 0. If its labels are always ignored, skipping is right either way.
             yield from [replace(rule, columns=(1, None)), rule] if values.dim() > 1 else [rule]
         if values.dim() == 2 and values.shape[1] <= TASKS:  # each column may have the labels of one task
-            task_rules = rules[:1] if labelled else rules
+            task_rules = rules[:1] if labelled else rules  # with `labelled`, try only the likeliest rule
             for column in range(values.shape[1]):
                 yield from (replace(rule, columns=(column, column + 1)) for rule in task_rules)
 
@@ -93,11 +93,13 @@ def fitting(rules: Sequence[Rule], seen: Sequence[tuple[Rows, float]]) -> list[R
         pairs = [(rule.of(rows), denominator) for rows, denominator in seen]
         count, denominator = max(pairs)  # the batch with the largest count decides the scale
         scale = denominator / count if count > 0 and denominator > 0 else 1.0
-        scale = round(scale) if agree(round(scale), scale) and round(scale) else scale
+        is_whole_number = agree(round(scale), scale) and round(scale) != 0
+        scale = round(scale) if is_whole_number else scale
         if all(agree(scale * count, denominator) for count, denominator in pairs):
             fitted.append(replace(rule, scale=scale))
-    # Rules with the scale 1 keep their order. Among the others, those that count all columns come first.
-    return sorted(fitted, key=lambda rule: (rule.scale != 1, rule.scale != 1 and rule.columns is not None))
+    unscaled = [rule for rule in fitted if rule.scale == 1]
+    scaled = [rule for rule in fitted if rule.scale != 1]
+    return unscaled + sorted(scaled, key=lambda rule: rule.columns is not None)  # rules for all columns come first
 
 
 def agree(count: float, other: float, dtype: torch.dtype = torch.float32) -> bool:

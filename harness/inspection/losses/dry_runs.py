@@ -104,7 +104,6 @@ class DryRuns:
 
     Attributes:
         takes_rows: whether the problem's `loss` has taken rows in place of indices.
-        device: the device of the model.
     """
 
     def __init__(self, problem: Inspected, model: nn.Module) -> None:

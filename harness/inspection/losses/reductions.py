@@ -69,7 +69,6 @@ class Reduction:
         count: the denominator of a mean, the number of elements of a sum, or the divisor. It is a tensor with
             `leaves_on_gpu` of `Reductions`.
         used: the number actually divided by. It is 1 if `count` is 0, so that an empty mean is not nan.
-        value: the result.
         node: the node of the result in the autograd graph; None if it has no gradient.
         code: the code object of the calling function.
         is_loss: whether the call is one of torch's losses.
