@@ -1,6 +1,8 @@
 """Topologies of networks.
 
 Links are directed and named after a host and a port, or after their two ends: `host3.up`, `left-right`.
+A link's number is its index in `Wires.names`. `name_ports` lists n `up` links and then n `down` links, so node i has
+the links i and n + i. A route is a row of link numbers, in which -1 marks a hop that is not taken.
 """
 
 from collections import Counter
@@ -18,7 +20,7 @@ from hardware.simulated.network.graphs import find_shortest_paths, is_edge
 from harness.errors import UserError, require
 from harness.rules import Count, NonNegative, Positive, Within, optional
 
-_TWICE = "is the latency of one cable, and a route has at least two"  # a `Network.latency_meaning`
+_ONE_CABLE = "is the latency of one cable, and a route has at least two"  # a `Network.latency_meaning`
 Group = Annotated[int, Within(0, 65_535)]  # the number of a site or leaf; all lower ones get links too
 
 
@@ -40,7 +42,7 @@ class Switch(Network):
 
     def wires(self, num_devices: int) -> Wires:
         """Return the links `host<i>.up` and `host<i>.down`."""
-        latency_s = np.repeat([self.latency_s, 0.0], num_devices)
+        latency_s = np.repeat([self.latency_s, 0.0], num_devices)  # the `up` link has the whole route's latency
         bandwidth = np.full(2 * num_devices, self.bandwidth_bytes_per_s)
         names = name_ports("host", num_devices)
         return Wires(names, latency_s, bandwidth, lambda a, b: np.stack([a, num_devices + b], 1))
@@ -83,7 +85,8 @@ class Torus(Network):
         return Wires(names, latency_s, bandwidth, self._route)
 
     def _route(self, sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:
-        size = prod(self.shape)  # there are this many links for each dimension and direction
+        """Return the links of each route, shape (transfers, hops). All transfers advance together, hop by hop."""
+        size = prod(self.shape)  # links are numbered in blocks of this size: 0+, 0-, 1+, 1-, ...
         position = np.array(np.unravel_index(sources, self.shape))  # (dimensions, transfers)
         target = np.array(np.unravel_index(destinations, self.shape))
         hops = [np.empty((len(sources), 0), np.int64)]
@@ -112,7 +115,7 @@ class FatTree(GroupedNetwork):
         server_leaf: the leaf of all servers, which has further ports for them; None for a leaf of their own.
     """
 
-    latency_meaning: ClassVar[str] = _TWICE
+    latency_meaning: ClassVar[str] = _ONE_CABLE
 
     hosts_per_leaf: Count
     latency_s: NonNegative
@@ -133,10 +136,10 @@ class FatTree(GroupedNetwork):
         bandwidth = np.repeat([self.bandwidth_bytes_per_s, leaf_bandwidth], [2 * num_devices, 2 * num_leaves])
 
         def route(sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:
-            up, down = leaf_of[sources], leaf_of[destinations]
-            leaves = np.stack([2 * num_devices + up, 2 * num_devices + num_leaves + down], 1)
-            leaves[up == down] = -1
-            return np.column_stack([sources, leaves, num_devices + destinations])
+            source_leaf, destination_leaf = leaf_of[sources], leaf_of[destinations]
+            spine_hops = 2 * num_devices + np.stack([source_leaf, num_leaves + destination_leaf], 1)  # up, then down
+            spine_hops[source_leaf == destination_leaf] = -1
+            return np.column_stack([sources, spine_hops, num_devices + destinations])
 
         return Wires(names, np.full(len(names), self.latency_s), bandwidth, route)
 
@@ -176,18 +179,13 @@ class Rails(Network):
 
         def route(sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:
             per_host = self.devices_per_host
-            relay = sources // per_host * per_host + destinations % per_host  # source's host, destination's rail
-            same_host = sources // per_host == destinations // per_host
-            same_device = relay == sources
-            return np.stack(
-                [
-                    np.where(same_device, -1, sources),
-                    np.where(same_device, -1, slots + relay),
-                    np.where(same_host, -1, 2 * slots + relay),
-                    np.where(same_host, -1, 3 * slots + destinations),
-                ],
-                1,
-            )
+            source_host, destination_host = sources // per_host, destinations // per_host
+            relay = source_host * per_host + destinations % per_host  # on the source's host and the destination's rail
+            inside_hops = np.stack([sources, slots + relay], 1)  # out of the source, into the relay
+            inside_hops[relay == sources] = -1
+            card_hops = np.stack([2 * slots + relay, 3 * slots + destinations], 1)  # the relay's NIC, the destination's
+            card_hops[source_host == destination_host] = -1
+            return np.column_stack([inside_hops, card_hops])
 
         return Wires(names, latency_s, bandwidth, route)
 
@@ -232,6 +230,7 @@ class Sites(GroupedNetwork):
     def wires(self, num_devices: int) -> Wires:
         """Return the links of `Rails`, and `site<i>.up` and `site<i>.down`."""
         inside = self.inside_latency_s, self.inside_bandwidth_bytes_per_s
+        # Only the links of these rails are used, so `background` and `changes` are left empty.
         rails = Rails({}, {}, self.devices_per_host, *inside, self.latency_s, self.bandwidth_bytes_per_s)
         slots = self._find_slots(num_devices)
         local = rails.wires(int(slots[-1]) + 1)
@@ -254,7 +253,8 @@ class Sites(GroupedNetwork):
         """Return each device's place in the hosts. Servers skip the free places of the last worker's host."""
         slots = np.arange(num_devices)
         if self.first_server is not None:
-            slots[self.first_server :] += -self.first_server % self.devices_per_host
+            free_slots = -self.first_server % self.devices_per_host  # up to the next multiple of `devices_per_host`
+            slots[self.first_server :] += free_slots
         return slots
 
 
@@ -270,7 +270,7 @@ class Star(GroupedNetwork):
         server_site: the site of all servers.
     """
 
-    latency_meaning: ClassVar[str] = _TWICE
+    latency_meaning: ClassVar[str] = _ONE_CABLE
 
     up_bytes_per_s: list[Positive]
     down_bytes_per_s: list[Positive]
@@ -303,10 +303,10 @@ class Star(GroupedNetwork):
         bandwidth = np.concatenate([hosts, self.up_bytes_per_s, self.down_bytes_per_s])
 
         def route(sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:
-            up, down = site_of[sources], site_of[destinations]
-            between = np.stack([2 * num_devices + up, 2 * num_devices + sites + down], 1)
-            between[up == down] = -1
-            return np.column_stack([sources, between, num_devices + destinations])
+            source_site, destination_site = site_of[sources], site_of[destinations]
+            core_hops = 2 * num_devices + np.stack([source_site, sites + destination_site], 1)  # up, then down
+            core_hops[source_site == destination_site] = -1
+            return np.column_stack([sources, core_hops, num_devices + destinations])
 
         return Wires(names, latency_s, bandwidth, route)
 
@@ -336,7 +336,7 @@ class Edges(Network):
             require(is_edge(edge), "hardware.network.edges", rule, edge)
             twins = [other for other in self.edges if set(other[:2]) == set(edge[:2])]
             require(len(twins) == 1, "hardware.network.edges", "must name each pair of ends once", twins)
-        names = Counter[str]()
+        names = Counter[str]()  # the edges [a-b, c] and [a, b-c] would both give a link the name a-b-c
         for a, b, *_ in self.edges:
             names.update([f"{a}-{b}", f"{b}-{a}"])
         name, times = max(names.items(), key=itemgetter(1), default=("", 1))
@@ -362,14 +362,14 @@ class Edges(Network):
         """
         num_hosts = ceil(num_devices / self.devices_per_host)
         directed = [(a, b, *cost) for a, b, *cost in self.edges] + [(b, a, *cost) for a, b, *cost in self.edges]
-        inside = {f"host{host}": self.inside_latency_s for host in range(num_hosts)}  # latencies of links inside hosts
+        inside_s = {f"host{host}": self.inside_latency_s for host in range(num_hosts)}  # latency by link inside a host
         if self.inside_per_device:
-            ports = ("out", self.inside_latency_s), ("in", 0.0)
-            inside = {f"device{i}.{port}": port_s for port, port_s in ports for i in range(num_devices)}
-        names = list(inside) + [f"{a}-{b}" for a, b, _, _ in directed]
-        latency_s = list(inside.values()) + [edge_s for _, _, edge_s, _ in directed]
-        bandwidth = [self.inside_bandwidth_bytes_per_s] * len(inside) + [rate for _, _, _, rate in directed]
-        index = {(a, b): len(inside) + i for i, (a, b, _, _) in enumerate(directed)}  # each link's number, by its ends
+            inside_s = {f"device{i}.out": self.inside_latency_s for i in range(num_devices)}
+            inside_s |= {f"device{i}.in": 0.0 for i in range(num_devices)}
+        names = list(inside_s) + [f"{a}-{b}" for a, b, _, _ in directed]
+        latency_s = list(inside_s.values()) + [edge_s for _, _, edge_s, _ in directed]
+        bandwidth = [self.inside_bandwidth_bytes_per_s] * len(inside_s) + [rate for _, _, _, rate in directed]
+        link_of_ends = {(a, b): link for link, (a, b, _, _) in enumerate(directed, start=len(inside_s))}
         paths = {f"host{host}": find_shortest_paths(f"host{host}", directed) for host in range(num_hosts)}
 
         def find_links(source: int, destination: int) -> list[int]:
@@ -378,12 +378,10 @@ class Edges(Network):
                 device_links = [source, num_devices + destination]
                 return device_links if self.inside_per_device else [source // self.devices_per_host]
             if b not in paths[a]:
-                raise UserError(
-                    f"hardware.network.edges must connect all hosts, got no route from {a} to {b} for "
-                    f"{num_devices} ranks, workers and servers, {self.devices_per_host} on each host: add edges, or "
-                    "take fewer hardware.num_workers"
-                )
-            return [index[pair] for pair in pairwise(paths[a][b])]
+                problem = f"hardware.network.edges must connect all hosts, got no route from {a} to {b}"
+                ranks = f"{num_devices} ranks, workers and servers, {self.devices_per_host} on each host"
+                raise UserError(f"{problem} for {ranks}: add edges, or take fewer hardware.num_workers")
+            return [link_of_ends[ends] for ends in pairwise(paths[a][b])]
 
         def route(sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:
             rows = [find_links(*pair) for pair in zip(sources.tolist(), destinations.tolist(), strict=True)]

@@ -1,12 +1,13 @@
 """Collectives along trees, and all-reduces in which ranks at distances of powers of two exchange data.
 
 In these all-reduces, the ranks beyond the largest power of two first send their data to a partner.
+A `step` takes transfers (source, destination, bytes). A round is a step and how often it is repeated, here always once.
 """
 
 from collections.abc import Iterator
 
 from hardware.simulated.network import plans
-from hardware.simulated.network.plans import Plan, Step, step
+from hardware.simulated.network.plans import Plan, step
 
 
 def binomial_broadcast(num_ranks: int, payload_bytes: float, root: int = 0) -> Plan:
@@ -75,18 +76,19 @@ def double_tree(num_ranks: int, payload_bytes: float, num_chunks: int) -> Plan:
     A rank is an inner node of at most one of the trees. At step t the ranks of height h (0 is a leaf) send chunk t - h
     of their half to their parent; then the same transfers go backwards.
     """
-    size = payload_bytes / 2 / num_chunks
-    first = {node: parent for node, parent in _walk_tree(0, num_ranks, None) if parent is not None}  # the first tree
-    second = {_mirror_rank(node, num_ranks): _mirror_rank(parent, num_ranks) for node, parent in first.items()}
+    chunk_bytes = payload_bytes / 2 / num_chunks
+    first_tree = {node: parent for node, parent in _walk_tree(0, num_ranks, None) if parent is not None}
+    mirror = [_mirror_rank(rank, num_ranks) for rank in range(num_ranks)]
+    second_tree = {mirror[node]: mirror[parent] for node, parent in first_tree.items()}
     sends = []
-    for parents in (first, second):
+    for parents in (first_tree, second_tree):
         heights = _find_heights(parents)
         sends += [(heights[node], node, parent) for node, parent in parents.items()]
     if not sends:
         return Plan(num_ranks, ())
     rounds = []
     for time in range(num_chunks + max(height for height, _, _ in sends)):
-        rows = [(node, parent, size) for height, node, parent in sends if 0 <= time - height < num_chunks]
+        rows = [(node, parent, chunk_bytes) for height, node, parent in sends if 0 <= time - height < num_chunks]
         rounds.append((step(rows), 1))
     up = Plan(num_ranks, tuple(rounds))
     return plans.one_by_one(num_ranks, up, plans.reverse(up))
@@ -100,10 +102,11 @@ def _list_reaches(num_ranks: int) -> list[int]:
 def _walk_tree(begin: int, end: int, parent: int | None) -> Iterator[tuple[int, int | None]]:
     """Yield the nodes of the in-order binary tree of the ranks from `begin` to `end`, with their parents.
 
-    Its inner ranks are odd if `begin` is even.
+    The left subtree is the largest complete one that fits. So ranks 0 to 5 have the root 3, with the subtrees 0, 1, 2
+    and 4, 5. If `begin` is even, all even ranks are leaves.
     """
     if begin < end:
-        root = begin + (1 << ((end - begin).bit_length() - 1)) - 1
+        root = begin + _round_down_to_power_of_two(end - begin) - 1
         yield root, parent
         yield from _walk_tree(begin, root, root)
         yield from _walk_tree(root + 1, end, root)
@@ -136,32 +139,30 @@ def recursive_doubling(num_ranks: int, payload_bytes: float) -> Plan:
     >>> [one.payload_bytes.tolist() for one in recursive_doubling(3, 8.0).steps()]
     [[8.0], [8.0, 8.0], [8.0]]
     """
-    exchanges = [(distance, payload_bytes) for distance in _list_reaches(_count_inner_ranks(num_ranks))]
-    return _plan_exchanges(num_ranks, payload_bytes, exchanges)
+    distances = _list_reaches(_round_down_to_power_of_two(num_ranks))
+    return _plan_exchanges(num_ranks, payload_bytes, [(distance, payload_bytes) for distance in distances])
 
 
 def halving_doubling(num_ranks: int, payload_bytes: float) -> Plan:
     """Return Rabenseifner's plan: reduce-scatter by halving vector and distance, all-gather by doubling both."""
-    inner = _count_inner_ranks(num_ranks)
-    halving = [(inner >> k, payload_bytes / 2**k) for k in range(1, inner.bit_length())]
+    num_paired = _round_down_to_power_of_two(num_ranks)
+    halving = [(num_paired // 2**k, payload_bytes / 2**k) for k in range(1, num_paired.bit_length())]
     return _plan_exchanges(num_ranks, payload_bytes, halving + halving[::-1])
 
 
-def _count_inner_ranks(num_ranks: int) -> int:
-    """Return the largest power of two that is at most `num_ranks`."""
-    return 1 << (num_ranks.bit_length() - 1)
+def _round_down_to_power_of_two(number: int) -> int:
+    return 1 << (number.bit_length() - 1)
 
 
 def _plan_exchanges(num_ranks: int, payload_bytes: float, exchanges: list[tuple[int, float]]) -> Plan:
     """Return the plan of exchanges (distance, bytes) among the first 2^k ranks. Others take part before and after."""
-    inner = _count_inner_ranks(num_ranks)
-
-    def make_steps() -> Iterator[Step]:
-        if inner < num_ranks:
-            yield step((i, i - inner, payload_bytes) for i in range(inner, num_ranks))
-        for distance, size in exchanges:
-            yield step((i, i ^ distance, size) for i in range(inner))
-        if inner < num_ranks:
-            yield step((i - inner, i, payload_bytes) for i in range(inner, num_ranks))
-
-    return Plan(num_ranks, tuple((step, 1) for step in make_steps()))
+    num_paired = _round_down_to_power_of_two(num_ranks)
+    extra_ranks = range(num_paired, num_ranks)
+    steps = []
+    for distance, size_bytes in exchanges:  # a distance is a power of two, so partners differ in that one bit
+        steps.append(step((i, i ^ distance, size_bytes) for i in range(num_paired)))
+    if extra_ranks:
+        hand_in = step((i, i - num_paired, payload_bytes) for i in extra_ranks)
+        hand_back = step((i - num_paired, i, payload_bytes) for i in extra_ranks)
+        steps = [hand_in, *steps, hand_back]
+    return Plan(num_ranks, tuple((transfers, 1) for transfers in steps))

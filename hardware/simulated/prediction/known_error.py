@@ -49,6 +49,7 @@ def _make_error(low: float, high: float, median: float, basis: str) -> KnownErro
     return KnownError(median, max(-low, high), basis, low, high)
 
 
+# Each has the 10th and 90th percentile of the errors, and then the median of the absolute errors.
 DATA_PARALLEL = _make_error(-0.09, 0.09, 0.03, "published steps of FSDP on A100s")
 MODEL_PARALLEL = _make_error(-0.06, 0.11, 0.04, "published steps of Megatron-DeepSpeed on A100s")
 HOST_BOUND = _make_error(-0.44, 0.18, 0.27, "small models whose H200 waited for its host")
@@ -77,10 +78,12 @@ def find_unchecked(program: Program, period: float, has_slow_links: bool) -> lis
     """Return the features of a run's algorithm and network that the measured runs of transformers lacked."""
     algorithm = program.algorithm
     compression = getattr(program.algorithm, "compression", None)
+    # The servers of BytePS run on CPU cores, and answer each bucket of gradients by itself.
     is_like_byteps = getattr(algorithm, "answers_buckets", False) and algorithm.known_settings.servers_on != "devices"
+    kind_of_servers = Feature.SERVERS_LIKE_BYTEPS if is_like_byteps else Feature.SERVERS
     features = {
         Feature.OWN_ALGORITHM: not is_ours(type(algorithm).__module__),
-        Feature.SERVERS_LIKE_BYTEPS if is_like_byteps else Feature.SERVERS: algorithm.servers() > 0,
+        kind_of_servers: algorithm.servers() > 0,
         Feature.REPLICAS: not algorithm.servers() and (program.has_replicas or period > 1),
         Feature.COMPRESSION: not getattr(compression, "is_exact", True),
         Feature.SLOW_LINKS: has_slow_links,
@@ -134,7 +137,7 @@ def known_error(
     model: str = _TRANSFORMER,
     cluster: Cluster = ONE_HOST,
 ) -> dict[str, Any]:
-    """Return the known error of a prediction, by key of docs/reference/metrics.md.
+    """Return the errors of the measured runs that resemble this one, by key of docs/reference/metrics.md.
 
     Args:
         devices: the `Roofline` of each simulated rank.
@@ -148,8 +151,9 @@ def known_error(
     error: KnownError | str  # a text names what none of the measured runs had
     if set(unchecked) == {Feature.REPLICAS, Feature.SLOW_LINKS} and is_convolutional_over_tcp:
         return {"predicted/error_basis": "unknown: of separate replicas, only a few steps of gossip were checked"}
-    is_published = set(unchecked) - {Feature.SERVERS_LIKE_BYTEPS} == {Feature.SLOW_LINKS}
-    if unchecked and not (is_published and is_convolutional_over_tcp):
+    # Convolutional networks over TCP are the exception: they were measured on slow links, also with BytePS's servers.
+    is_measured_on_slow_links = set(unchecked) - {Feature.SERVERS_LIKE_BYTEPS} == {Feature.SLOW_LINKS}
+    if unchecked and not (is_convolutional_over_tcp and is_measured_on_slow_links):
         error = " or ".join(unchecked)
     elif len(gpu_names) > 1 or "" in gpu_names:
         error = "such devices"
@@ -165,13 +169,14 @@ def known_error(
         error = "such a model"
     if isinstance(error, str):
         return {"predicted/error_basis": f"unknown: no prediction with {error} was compared with measurements"}
-    is_better = cluster.has_collectives or (cluster.has_step and error is not _GIVEN_STEP)
+    user_measured_more = cluster.has_collectives or (cluster.has_step and error is not _GIVEN_STEP)
+    remark = "; they had fewer measurements than yours" if user_measured_more else ""
     return {
         "predicted/step_error_frac": error.median,
         "predicted/step_error_frac_max": error.worst,
         "predicted/step_error_frac_low": error.low,
         "predicted/step_error_frac_high": error.high,
-        "predicted/error_basis": error.basis + ("; they had fewer measurements than yours" if is_better else ""),
+        "predicted/error_basis": error.basis + remark,
     }
 
 

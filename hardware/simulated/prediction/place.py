@@ -16,9 +16,6 @@ class PredictedPlace(SimulatedPlace):
     Args:
         is_asynchronous: whether workers claim their batches from a common counter.
         has_rounds: whether a server hands out the work, so that workers do not begin together.
-
-    Attributes:
-        steps: the steps that the rank has begun.
     """
 
     def __init__(self, machine: Machine, rank: int, device: Device, is_asynchronous: bool, has_rounds: bool) -> None:
@@ -30,24 +27,25 @@ class PredictedPlace(SimulatedPlace):
 
     @override
     def count(self, samples: int, updates: int, alone: bool) -> tuple[int, int]:
-        counts_before = super().count(samples, updates, alone)
-        if self._has_rounds:
+        samples_before, updates_before = super().count(samples, updates, alone)
+        if self._has_rounds:  # a server counts each result that it receives, and rounds are timed by these reports
             sent_bytes = sum(self._machine.fabric.sent_bytes)
-            self.steps.reports.append(Report(self.timelines.mark(), counts_before[0] + samples, sent_bytes))
-        return counts_before
+            self.steps.reports.append(Report(self.timelines.mark(), samples_before + samples, sent_bytes))
+        return samples_before, updates_before
 
     @override
     def dealt(self, num_samples: int) -> None:
         """Begin a step, and charge the cost of its batch. All ranks begin the first step together."""
-        if not (self.steps.begins or self._has_rounds):
+        if not self.steps.begins and not self._has_rounds:
             self._begin_together()
         self.steps.begin()
         if self._is_asynchronous and len(self.steps.begins) > 1 and isinstance(self.timelines, StreamDevice):
-            # Otherwise a host would claim all batches, far ahead of its GPU.
+            # Wait until the GPU has begun the previous step. Else the host would run far ahead and claim all batches.
             self.timelines.block(self.steps.begins[-2])
         super().dealt(num_samples)
 
     def _begin_together(self) -> None:
+        """Wait for this rank's device, and then for all other workers."""
         self.settle()
         links = self._machine.fabric.links
         if isinstance(links, CollapsedLinks):

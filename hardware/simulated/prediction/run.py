@@ -33,13 +33,14 @@ def predict(hardware: Description, program: Program, progress: Callable[[int], N
 
     The run is repeated with all ranks if replicas turn out to differ, and with more steps if its steps show no period.
     """
-    with switched(hardware.tf32):
+    with switched(tf32=hardware.tf32):
         execution = _run_until_replay_holds(hardware, program, progress, follower)
     if program.has_replicas and isinstance(execution.failure, CannotCollapse) and hardware.collapse == "auto":
         return predict(replace(hardware, collapse="none"), program, progress, follower)
     longer_program = None if execution.failure else longer(program, execution.metrics, hardware.workers_offered)
     if longer_program is None:
         return execution
+    # The progress bar ends at the original budget, which the longer run exceeds.
     return predict(hardware, longer_program, lambda done: progress(min(done, program.budget_samples)), follower)
 
 
@@ -47,7 +48,7 @@ def _run_until_replay_holds(
     hardware: Description, program: Program, progress: Callable[[int], None], follower: Follower
 ) -> Execution:
     """Run the program, and repeat the run without each assumption of the replay that turns out wrong."""
-    replay = Replay(all(map(can_replay, hardware.devices)), hardware.replay_equal_work)
+    replay = Replay(applies=all(map(can_replay, hardware.devices)), replays=hardware.replay_equal_work)
     while True:
         execution = _run_once(hardware, program, progress, follower, replay)
         more_careful = replay.more_careful(execution.failure)
@@ -59,15 +60,16 @@ def _run_until_replay_holds(
 def _run_once(
     hardware: Description, program: Program, progress: Callable[[int], None], follower: Follower, replay: Replay
 ) -> Execution:
+    """Simulate the program, and add the prediction unless the run has failed or has taken no step."""
     begin_s = time.perf_counter()
     faking = _WithFakeTensors(program, replay, follower)
     simulation = _build_simulation(hardware, program, replay.applies)
     ignore_statistics([place.steps for place in simulation.places], program)
     with replay.installed(simulation.machine):
         execution = run_program(hardware, program, simulation, progress, faking, begin_s)
-    host_bytes = simulation.machine.fabric.host_bytes
-    if any(host_bytes):  # the ranks that are not simulated count too
-        execution.metrics["comm/host_bytes_total"] = sum(host_bytes[first] for first in simulation.classes)
+    host_bytes = simulation.machine.fabric.host_bytes  # by rank, the bytes that a GPU has sent through its host
+    if any(host_bytes):  # a rank that is not simulated counts as much as the one that stands for it
+        execution.metrics["comm/host_bytes_total"] = sum(host_bytes[stand_in] for stand_in in simulation.classes)
     if execution.failure is None and any(place.steps.begins for place in simulation.places):
         add_prediction(simulation, hardware.network, program, execution)
         execution.metrics |= replay.metrics()
@@ -83,18 +85,18 @@ def _build_simulation(hardware: Description, program: Program, replays: bool) ->
         symmetry = find_symmetry(changed, program)  # an override may have made the ranks differ
         return build_prediction(changed, seed, name_of, num_servers, symmetry, replays, is_asynchronous, has_rounds)
 
-    present = since(hardware, program.attempt.spent.total_s)
+    resumed = since(hardware, program.attempt.spent.total_s)  # slowdowns and link changes count from this restart
     name_of = name_ranks(hardware, program)
-    token = BUILDER.set(build)
+    token = BUILDER.set(build)  # `Simulated.simulation` calls the function in this context variable
     try:
-        simulation = present.simulation(program.seed, name_of, num_servers=count_servers(program))
+        simulation = resumed.simulation(program.seed, name_of, num_servers=count_servers(program))
     finally:
         BUILDER.reset(token)
     if isinstance(simulation, PredictedSimulation):
         return simulation
     fix = "let it return the result of `Simulated.simulation`"
     warnings.warn(f"{type(hardware).__qualname__}.simulation has no effect on a prediction: {fix}", stacklevel=1)
-    return build(present, program.seed, name_of, count_servers(program))
+    return build(resumed, program.seed, name_of, count_servers(program))
 
 
 class _WithFakeTensors(Follower):

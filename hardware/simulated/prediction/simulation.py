@@ -48,9 +48,9 @@ class PredictedSimulation(Simulation):
         super().__init__(machine, paces, seed, accelerator, make_place)
         machine.fake = True
         self.symmetry = machine.fabric.symmetry if isinstance(machine.fabric, CollapsedFabric) else None
-        self.classes: Sequence[int] = (
-            range(machine.num_ranks) if self.symmetry is None else self.symmetry.classes.tolist()
-        )
+        self.classes: Sequence[int] = range(machine.num_ranks)
+        if self.symmetry is not None:
+            self.classes = self.symmetry.classes.tolist()
 
     @override
     def run_lives(

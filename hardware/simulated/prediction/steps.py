@@ -50,17 +50,17 @@ class Steps:
 
     def begin(self) -> None:
         """Begin a step, after its batch has been sampled."""
-        if len(self.begins) < 2:  # the peak is measured anew from the second step on, since the first is left out
+        if len(self.begins) < 2:  # reset the peak at the second step too, so that the untypical first one is left out
             self.device.memory.begin()
         else:
             self.device.memory.step()
         self.begins.append(self.device.mark())
-        self.sent.cut()
+        self.sent.cut()  # closes the log's entry for what was sent before this step
 
     def after_the_first(self, finish_s: float) -> tuple[float, Split]:
         """Return when the second step begins (or the only one), and how time was spent from then on."""
         begin_s = self.begins[min(1, len(self.begins) - 1)].at_s
-        return begin_s, self.split(Window(begin_s, finish_s, 0))
+        return begin_s, self.split(Window(begin_s, finish_s, steps=0))  # `split` reads only the times
 
     def split(self, window: Window) -> Split:
         """Return how the time of a window was spent."""
@@ -79,7 +79,6 @@ class Predicted:
     Args:
         steps: the steps of every simulated worker, by rank.
         finish_s: the end of each of them, in the same order.
-        num_ranks: the number of ranks of the run.
         samples: samples of a step, over all workers.
         device_of: returns the description of a rank's device.
         servers: the steps of the algorithm's servers, by rank.
@@ -120,15 +119,15 @@ class Predicted:
         steps = list(self.steps.values())
         period = period_of(steps, program, self.num_ranks, self.symmetry)
         windows = windows_of(steps, self.finish_s, period, program)
-        count = min(window.steps for window in windows)
+        num_steps = min(window.steps for window in windows)
         if program.algorithm.synchronous:
-            step_s = (max(window.end_s for window in windows) - max(window.begin_s for window in windows)) / count
+            step_s = _measure_common_span_s(windows) / num_steps
         else:  # the workers' rates add up
             step_s = harmonic_mean([(window.end_s - window.begin_s) / window.steps for window in windows])
-        times: dict[str, Any] = {"predicted/step_s": step_s, "predicted/steps": count}
+        times: dict[str, Any] = {"predicted/step_s": step_s, "predicted/steps": num_steps}
         if program.preflight.period is not None or period > 1:
             times["predicted/period"] = period
-        if period > 1:
+        if period > 1:  # the fastest step is taken for one without an exchange, and the rest of a period for exchanging
             fastest_s = [worker.fastest_s(window) for worker, window in zip(steps, windows, strict=True)]
             inner_s = max(fastest_s) if program.algorithm.synchronous else harmonic_mean(fastest_s)
             exchange_s = period * (step_s - inner_s) if step_s > inner_s * (1 + 1e-9) else 0.0  # less is only rounding
@@ -138,34 +137,32 @@ class Predicted:
     def _time_rounds(self, program: Program) -> tuple[list[Window], dict[str, Any]]:
         """Return the windows and times of a server's rounds, without the first period and the last, which is cut."""
         rounds = program.preflight.rounds
-        period = program.preflight.period or 1
+        period = program.preflight.period or 1  # counted in reports here, and not in steps
         assert rounds is not None
-        reports = next(iter(self.servers.values())).reports
-        ends = reports[period - 1 : len(reports) - period : period]  # the last report of each period
-        if len(ends) < 2:
+        reports = next(iter(self.servers.values())).reports  # of the first server
+        period_ends = reports[period - 1 : len(reports) - period : period]  # the last report of each period
+        if len(period_ends) < 2:
             needs = f"it needs about {round(3 * period * rounds.report_samples):,} samples"
             raise Unknown(f"no round is predicted: {needs}: raise the budget, or leave it out")
-        first = ends[0]
-        last = ends[-1]
-        count = (len(ends) - 1) * period / rounds.reports
+        first, last = period_ends[0], period_ends[-1]
+        num_rounds = (len(period_ends) - 1) * period / rounds.reports
         span_s = last.reached.at_s - first.reached.at_s
         steps = (last.samples - first.samples) / self.samples
         window = Window(first.reached.at_s, last.reached.at_s, round(steps))  # it is the same for all workers
         return [window] * len(self.steps), {
             "predicted/step_s": span_s / steps,
             "predicted/steps": round(steps),
-            "predicted/period": steps / count,
-            "predicted/round_s": span_s / count,
-            "predicted/rounds": count,
-            "predicted/round_bytes": (last.sent_bytes - first.sent_bytes) / count,
+            "predicted/period": steps / num_rounds,
+            "predicted/round_s": span_s / num_rounds,
+            "predicted/rounds": num_rounds,
+            "predicted/round_bytes": (last.sent_bytes - first.sent_bytes) / num_rounds,
         }
 
     def _compute_fractions(self, windows: Sequence[Window], program: Program) -> dict[str, float]:
         """Return how the workers spent their time."""
         spans_s = [window.end_s - window.begin_s for window in windows]
-        if program.algorithm.synchronous:  # stages of a pipeline begin and end their steps at different times
-            common_s = max(window.end_s for window in windows) - max(window.begin_s for window in windows)
-            spans_s = [common_s] * len(windows)
+        if program.algorithm.synchronous:
+            spans_s = [_measure_common_span_s(windows)] * len(windows)
         splits = [steps.split(window) for steps, window in zip(self.steps.values(), windows, strict=True)]
 
         def average_fraction(name: str) -> float:
@@ -195,7 +192,7 @@ class Predicted:
         """Return the peaks, and the memory of the fullest worker by kind, if its algorithm has declared its passes."""
         memory = self.steps[self._fullest].device.memory
         capacity_bytes = self.device_of(self._fullest).memory_bytes
-        kinds = getattr(memory, "kinds", {})
+        kinds = getattr(memory, "kinds", {})  # bytes of weights, gradients and optimizer; only a `TapedMemory` has them
         if kinds:
             kinds = kinds | {"activations": memory.peak_bytes - sum(kinds.values())}
         metrics = {f"predicted/memory/{kind}_bytes": nbytes for kind, nbytes in kinds.items()}
@@ -203,9 +200,10 @@ class Predicted:
         metrics["predicted/peak_memory_bytes_max"] = max(peaks_bytes)
         if self.servers:
             rank = max(self.servers, key=lambda rank: self.servers[rank].device.memory.peak_bytes)
-            metrics["predicted/server_memory_bytes_max"] = peak_bytes = self.servers[rank].device.memory.peak_bytes
-            if (server_bytes := self.device_of(rank).memory_bytes) is not None:
-                metrics["predicted/server_free_bytes"] = int(server_bytes) - peak_bytes
+            server_peak_bytes = self.servers[rank].device.memory.peak_bytes
+            metrics["predicted/server_memory_bytes_max"] = server_peak_bytes
+            if (server_capacity_bytes := self.device_of(rank).memory_bytes) is not None:
+                metrics["predicted/server_free_bytes"] = int(server_capacity_bytes) - server_peak_bytes
         if capacity_bytes is not None:
             metrics["predicted/memory/free_bytes"] = int(capacity_bytes) - memory.peak_bytes
         return metrics
@@ -223,8 +221,14 @@ class Predicted:
         capacity = self.device_of(rank).memory_bytes
         if capacity is None or memory.peak_bytes <= capacity:
             return None
-        use = MemoryUse(memory.peak_bytes, memory.kept_bytes, capacity, memory.kept_bytes - memory.begun_bytes)
+        optimizer_bytes = memory.kept_bytes - memory.begun_bytes  # the growth since the first step began
+        use = MemoryUse(memory.peak_bytes, memory.kept_bytes, capacity, optimizer_bytes)
         needs = f"{memory.peak_bytes / GIB:.4g} GiB, of which {memory.kept_bytes / GIB:.4g} GiB stay from step to step"
         has = f"{use.missing_bytes / GIB:.4g} GiB more than hardware.compute.memory_bytes, {capacity / GIB:.4g} GiB"
         advice = use.advice(program.savings(program.workers(self.num_ranks), use))
         return DoesNotFit(f"out of modelled memory: rank {rank} needs {needs}, {has}: {advice}", memory.peak_bytes)
+
+
+def _measure_common_span_s(windows: Sequence[Window]) -> float:
+    """Return the time from the last worker's beginning to the last end. A pipeline's stages have shifted windows."""
+    return max(window.end_s for window in windows) - max(window.begin_s for window in windows)

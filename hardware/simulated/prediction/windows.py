@@ -46,11 +46,12 @@ class Window(NamedTuple):
 
 
 def ignore_statistics(steps: Sequence["Steps"], program: Program) -> None:
-    """Leave small payloads out of these steps, so that they cannot hide a rarer exchange."""
+    """Leave small payloads, such as losses, out of the logs of sent bytes, so that they cannot hide a rare exchange."""
     exchanges_in_every_step = program.algorithm.uses_standard_step and not program.algorithm.decentralised
     if not exchanges_in_every_step:
         for worker in steps:
-            worker.sent.scalars_bytes = max(SCALARS_BYTES, STATISTICS * whole_layout(program.problem)[-1].stop)
+            num_parameters = whole_layout(program.problem)[-1].stop  # the end of the flat vector of parameters
+            worker.sent.scalars_bytes = max(SCALARS_BYTES, STATISTICS * num_parameters)
 
 
 def period_of(steps: Sequence["Steps"], program: Program, num_ranks: int, symmetry: Symmetry | None) -> int:
@@ -65,9 +66,9 @@ def period_of(steps: Sequence["Steps"], program: Program, num_ranks: int, symmet
     if program.preflight.period is not None:
         return program.preflight.period
     count = min(len(worker.begins) for worker in steps)
-    first = min(program.preflight.startup_steps, max(0, count - 1))
-    # Entry 0 of a log precedes the first step.
-    sent = [worker.sent.steps[first + 1 : len(worker.begins) + 1] for worker in steps]
+    skipped = min(program.preflight.startup_steps, max(0, count - 1))  # at least the last step remains
+    # By worker, what it sent in each later step. Entry 0 of a log is what it sent before its first step.
+    sent = [worker.sent.steps[skipped + 1 : len(worker.begins) + 1] for worker in steps]
     groups = groups_in(step for rank_steps in sent for step in rank_steps)
     if symmetry is not None:
         groups = [_add_translations(group[0], symmetry) for group in groups]
@@ -83,6 +84,7 @@ def period_of(steps: Sequence["Steps"], program: Program, num_ranks: int, symmet
 
 
 def _find_common_period(sent: Sequence[Sequence[Any]], is_synchronous: bool) -> int | None:
+    """Return the number of steps after which all workers repeat what they send; None if they show no period."""
     if is_synchronous:
         return find_period(list(zip(*sent, strict=False)))
     periods = []
@@ -90,13 +92,13 @@ def _find_common_period(sent: Sequence[Sequence[Any]], is_synchronous: bool) -> 
         period = find_period([step.size_bytes for step in rank_steps])  # only sizes, since peers may be drawn at random
         if period is None:
             return None
-        periods.append(period or 1)
+        periods.append(period)
     return int(np.lcm.reduce(periods))
 
 
 def _add_translations(group: np.ndarray, symmetry: Symmetry) -> np.ndarray:
     """Return a group together with the symmetric groups, which were not simulated; shape (groups, ranks)."""
-    if len(group) == 2:
+    if len(group) == 2:  # translated pairs may overlap, as neighbours on a ring do, which `siblings` would refuse
         return symmetry.translated(group[None, :], np.arange(symmetry.size)[:, None])
     return symmetry.siblings(group)
 
@@ -110,19 +112,23 @@ def windows_of(steps: Sequence["Steps"], finish_s: Sequence[float], period: int,
     Raises:
         Unknown: if a worker has not taken a whole period.
     """
-    first = program.preflight.startup_steps
+    startup_steps = program.preflight.startup_steps
     windows = []
     to_the_end = program.preflight.period is None and period == 1 and not program.algorithm.servers()
     for worker, end_s in zip(steps, finish_s, strict=True):
-        times_s = [begin.at_s for begin in worker.begins] + ([end_s] if to_the_end else [])
-        start = min(first, max(0, len(worker.begins) - 1)) if to_the_end else first
-        count = (len(times_s) - 1 - start) // period * period
-        if count <= 0:
-            needs = f"a period of {period} needs {first + period + 1} steps, and a worker took {len(worker.begins)}"
-            is_spent = program.budget_samples >= program.most_samples
+        boundaries_s = [begin.at_s for begin in worker.begins]
+        start = startup_steps
+        if to_the_end:
+            boundaries_s.append(end_s)
+            start = min(startup_steps, max(0, len(worker.begins) - 1))  # at least the last step remains
+        num_steps = (len(boundaries_s) - 1 - start) // period * period  # rounded down to whole periods
+        if num_steps <= 0:
+            needed_steps = startup_steps + period + 1
+            needs = f"a period of {period} needs {needed_steps} steps, and a worker took {len(worker.begins)}"
+            is_spent = program.budget_samples >= program.most_samples  # the user's budget allows no longer run
             fix = "raise the budget, or leave it out" if is_spent else "the others are too much faster"
             raise Unknown(f"no step time is predicted: {needs}: {fix}")
-        windows.append(Window(times_s[start], times_s[start + count], count))
+        windows.append(Window(boundaries_s[start], boundaries_s[start + num_steps], num_steps))
     return windows
 
 
@@ -135,9 +141,10 @@ def longer(program: Program, metrics: dict[str, Any], num_ranks: int) -> Program
     steps = program.budget_samples // step_samples
     more_steps = max(GROWTH * steps, 18)  # 18 steps show a period of 8 twice
     simulated_ranks = metrics["predicted/simulated_ranks"]
+    # Estimate the longer run's work, over all ranks: as many steps are run in full as now, and the rest are added.
     steps_run = max(1, steps * simulated_ranks - metrics["sim/replayed_steps"])
-    step_cost = REPLAYED_WORK if metrics["sim/replayed_steps"] else 1
-    work = steps_run + step_cost * (more_steps * simulated_ranks - steps_run)  # in steps that are run, and not replayed
+    added_step_cost = REPLAYED_WORK if metrics["sim/replayed_steps"] else 1
+    work = steps_run + added_step_cost * (more_steps * simulated_ranks - steps_run)
     if more_steps > MOST_STEPS or work > MOST_WORK:
         return None
     budget = min(more_steps * step_samples, program.most_samples)

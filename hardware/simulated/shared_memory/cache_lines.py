@@ -315,8 +315,7 @@ class CacheLines:
         """Add lines for a tensor that begins on a line, and return the first one.
 
         Args:
-            num_bytes: the size of the tensor.
-            node: the memory node in which it lies; None follows the memory's policy.
+            node: the memory node in which the tensor lies; None follows the memory's policy.
         """
         memory = self._memory
         num_cores = len(self.native.cached)

@@ -1,7 +1,8 @@
 """The lines that a core's own cache holds, in compiled code.
 
 The cache has sets of `WAYS` lines; a full set evicts the line that was used longest ago. Pages are placed in sets at
-random, like physical pages. Rows, which are read once and not again soon, pass through all sets in turn.
+random, like physical pages. A *row* is the data of one training sample. Rows are read once and not again soon, so they
+only evict other lines, from all sets in turn. A *way* is the place of one line in a set.
 """
 
 import math
@@ -16,7 +17,7 @@ from harness.kernels.base import Kernel
 from harness.kernels.native import inlined
 
 WAYS = 16  # lines per set, as in the second-level cache of Intel's server cores since Skylake
-NOWHERE = np.uint64(2**63)  # no line; larger numbers are lines of rows
+NOWHERE = np.uint64(2**63)  # marks an empty way; models' lines have smaller numbers, and rows' lines larger ones
 
 
 def empty(num_caches: int, cache_bytes: int, line_bytes: int) -> np.ndarray:
@@ -28,9 +29,10 @@ def empty(num_caches: int, cache_bytes: int, line_bytes: int) -> np.ndarray:
 
 def sets_of(num_lines: int, num_sets: int, line_bytes: int, seed: int) -> np.ndarray:
     """Return the set of each of this many consecutive lines, int64, shape (num_lines,)."""
-    in_page = min(PAGE_BYTES // line_bytes, num_sets)
-    pages = np.random.default_rng(seed).integers(0, num_sets // in_page, -(-num_lines // in_page))  # rounds up
-    return (pages[:, None] * in_page + np.arange(in_page)).ravel()[:num_lines]
+    page_lines = min(PAGE_BYTES // line_bytes, num_sets)  # the lines of a page go to consecutive sets
+    num_pages = math.ceil(num_lines / page_lines)
+    first_sets = np.random.default_rng(seed).integers(0, num_sets // page_lines, num_pages) * page_lines
+    return (first_sets[:, None] + np.arange(page_lines)).ravel()[:num_lines]
 
 
 def row_bytes(kernel: Kernel) -> tuple[int, int]:
@@ -55,15 +57,15 @@ def use(cached: Any, core: int, number: int, line: int) -> tuple[bool, int]:
         cached: the sets of all cores, shape (cores, sets, ways).
         number: the number of the set. Passing a view of the set would make numba count references.
     """
-    carried = line
+    incoming = line  # it takes the first way, and each line that it displaces moves back by one
     for way in range(cached.shape[2]):
         present = cached[core, number, way]
-        cached[core, number, way] = carried
+        cached[core, number, way] = incoming
         is_hit = present == line
         if is_hit or present == NOWHERE:
             return is_hit, NOWHERE
-        carried = present
-    return False, carried
+        incoming = present
+    return False, incoming
 
 
 @inlined
@@ -79,14 +81,14 @@ def drop(cached: Any, core: int, number: int, line: int) -> None:
 
 @inlined
 def lines_passing(each: Any, nonzeros: int) -> int:
-    """Return how many lines pass through the cache for a row that is read; `each` is the result of `row_lines`."""
+    """Return the lines of a row with this many nonzeros. `each` is (lines per row, lines per nonzero)."""
     return np.int64(math.ceil(each[0] + each[1] * nonzeros))
 
 
 @njit(nogil=True, cache=True)
 def _count_misses(cached: Any, set_of: Any, base: int, shift: int, block: int, row_size: Any, rows: Any) -> np.ndarray:
     """Return each sample's misses in a model that begins at line `base`, and has 2^`shift` parameters in a line."""
-    indptr, indices, samples = rows
+    indptr, indices, samples = rows  # the CSR arrays of the samples' coordinates, and the samples to visit
     misses = np.zeros(len(samples), np.int64)
     passed = NOWHERE  # each line of a row gets a new number above this one
     num_sets = np.uint64(cached.shape[1])
@@ -97,7 +99,7 @@ def _count_misses(cached: Any, set_of: Any, base: int, shift: int, block: int, r
             passed += np.uint64(1)
             use(cached, 0, passed % num_sets, passed)
         for position in range(begin, end):
-            first = np.uint64(np.uint32(indices[position])) * np.uint64(block)
+            first = np.uint64(np.uint32(indices[position])) * np.uint64(block)  # a coordinate has `block` parameters
             last = first + np.uint64(block - 1)
             for line in range(first >> np.uint64(shift), (last >> np.uint64(shift)) + np.uint64(1)):
                 hit, _ = use(cached, 0, set_of[line], np.uint64(base) + np.uint64(line))
@@ -118,7 +120,7 @@ class CoreCache:
         """Return how many lines of a model each sample of a kernel finds evicted, int64, shape (samples,)."""
         place = model.data_ptr(), model.nbytes
         if place not in self._models:
-            count = -(-model.nbytes // self._line_bytes)  # rounds up
+            count = math.ceil(model.nbytes / self._line_bytes)
             sets = sets_of(count, self._cached.shape[1], self._line_bytes, seed=self._num_lines)
             self._models[place] = self._num_lines, sets
             self._num_lines += count

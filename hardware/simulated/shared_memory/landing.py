@@ -32,7 +32,6 @@ class Landing(DispatchMode):
     Args:
         models: the tensors that all ranks share.
         rank: the rank that calls the operators.
-        charge: charges seconds to the rank.
     """
 
     def __init__(self, engine: Engine, models: SharedModels, rank: int, charge: Callable[[float], None]) -> None:

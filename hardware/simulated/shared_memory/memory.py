@@ -47,13 +47,11 @@ class SharedMemory(Component):
         cache_bytes: size of a core's own cache.
         same_socket_s: time to fetch a line from the cache of another core of the socket.
         cross_socket_s: time to fetch a line from a cache of another socket.
-        shared_cache_s: time to fetch a line from the cache that a socket's cores share, after it left its writer's own
-            cache.
+        shared_cache_s: time to fetch a line from the socket's shared cache, after it left its writer's own cache.
         local_memory_s: time to fetch a line from the memory of the core's own socket.
         remote_memory_s: time to fetch a line from the memory of another socket.
         outstanding_misses: cache misses that a core can have in flight.
-        outstanding_clashes: misses in flight for lines that other cores took between the read and the write of an
-            update.
+        outstanding_clashes: misses in flight for lines that other cores took between an update's read and its write.
         outstanding_atomics: atomic operations that a core can have in flight.
         migrates: whether a read of a line that another core wrote also gives the right to write it.
         atomic_s: time of an atomic operation on a line in the core's own cache.
@@ -142,11 +140,7 @@ class SharedMemory(Component):
         return self.sockets * self.cores_per_socket * (self.threads_per_core if self.pairs else 1)
 
     def check(self, num_workers: int) -> None:
-        """Refuse more workers than the machine has cores or hardware threads.
-
-        Raises:
-            UserError: naming both numbers.
-        """
+        """Raise a `UserError` if there are more workers than the machine has cores or hardware threads."""
         nouns = "cores"
         factors = f"sockets={self.sockets} x cores_per_socket={self.cores_per_socket}"
         if self.pairs:

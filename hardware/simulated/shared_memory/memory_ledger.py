@@ -8,6 +8,9 @@ A core adds to one coordinate after the other, and repeats a load if it loses th
 if a write stalls for n lines, the window between a load and its store is one line's turn, 1/n of the stall. It is zero
 if no line travels. An event for every turn would be slow. Instead every n-th coordinate is loaded when the stall
 begins, and the others at their store, which gives each addition the same window on average.
+
+Below, `worker` is a WORKER record (memory_records.py). `touched` lists the coordinates of its sample, each of which has
+`block` parameters. A *version* counts a model's updates. Unsigned indices spare numba's test for negative ones.
 """
 
 from typing import NamedTuple
@@ -55,7 +58,7 @@ class Ledger(NamedTuple):
 
 @inlined
 def pick_open(worker, touched):
-    """Return the coordinates that are loaded when the stall begins: every n-th one, for a write with n turns."""
+    """Return the coordinates that are loaded when the stall begins: every n-th one, if it waits for n lines."""
     # The first of them varies evenly between updates: it is a 32-bit hash of the update, scaled to [0, n).
     draw = ((worker.salt + np.uint64(worker.position)) * _GOLDEN) >> np.uint64(32)
     first = np.int64((draw * np.uint64(worker.turns)) >> np.uint64(32))
@@ -78,23 +81,19 @@ def load(values, additions, weights, written, base, touched, block):
 
 @inlined
 def put_back(values, additions, weights, written, base, touched, block, loaded):
-    """Restore the loaded values of coordinates that were written after update `loaded`.
-
-    Returns:
-        the number of additions that are lost by it.
-    """
+    """Undo what others added to these coordinates after version `loaded`; return the number of lost additions."""
     lost = np.int64(0)
-    for position in range(np.uint64(len(touched))):  # no branches, as `late` alternates unpredictably
+    for position in range(np.uint64(len(touched))):  # no branches, as `is_stale` alternates unpredictably
         j = np.uint64(np.uint32(touched[position]))
-        late = written[base + j].version > loaded
-        now = written[base + j].additions
-        then = additions[position]
-        lost += now - then if late else 0
-        written[base + j].additions = then if late else now
+        is_stale = written[base + j].version > loaded  # whether another worker has written it since the load
+        additions_now = written[base + j].additions
+        additions_at_load = additions[position]
+        lost += additions_now - additions_at_load if is_stale else 0
+        written[base + j].additions = additions_at_load if is_stale else additions_now
         if block == 1:
             present_value = weights[j]
             loaded_value = values[position]
-            weights[j] = loaded_value if late else present_value
+            weights[j] = loaded_value if is_stale else present_value
     if block > 1:
         for position in range(np.uint64(len(touched))):
             j = np.uint64(np.uint32(touched[position]))
@@ -121,7 +120,7 @@ def count_update(ledger, worker, touched):
     """Count an update that was just stored: its staleness, and whether others wrote its coordinates meanwhile."""
     versions = ledger.versions
     tally = ledger.tally
-    staleness = versions[worker.model] - worker.seen
+    staleness = versions[worker.model] - worker.seen  # `seen` is the version at which the worker read the model
     versions[worker.model] += 1
     ledger.bins[min(staleness, STALENESS_BINS - 1)] += 1
     tally[0].updates += 1

@@ -13,7 +13,7 @@ from harness.core.program.program import Program
 
 def find_symmetry(hardware: Description, program: Program) -> Symmetry | None:
     """Return the symmetry of the ranks, or None if all ranks must be simulated."""
-    axes = () if program.servers() else program.preflight.axes
+    axes = () if program.servers() else program.preflight.axes  # a run with servers is never collapsed
     if _can_collapse(hardware, axes) and not _find_uneven_setting(hardware):
         return Symmetry(joined(axes))
     return None
@@ -25,19 +25,17 @@ def refuse_uneven_ranks(hardware: Description, axes: Sequence[Axis]) -> None:
         return
     setting = _find_uneven_setting(hardware)
     if setting:
-        raise CannotCollapse(
-            f"hardware.{setting} makes ranks differ that collapse would simulate as one: set "
-            "hardware.collapse=none, or leave it out"
-        )
+        fix = "set hardware.collapse=none, or leave it out"
+        raise CannotCollapse(f"hardware.{setting} makes ranks differ that collapse would simulate as one: {fix}")
 
 
 def keeps_kinds(axes: Sequence[Axis], from_rank: Mapping[int, Compute]) -> bool:
-    """Return whether all symmetric ranks have the same kind of device."""
+    """Return whether all symmetric ranks have the same kind of device. `from_rank` has kinds by their first rank."""
     if not from_rank:
         return True
-    classes = Symmetry(axes).classes
-    kinds = np.searchsorted(sorted(from_rank), np.arange(len(classes)), "right")
-    return bool((kinds == kinds[classes]).all())
+    stand_in_of_rank = Symmetry(axes).classes  # the simulated rank that stands for each rank
+    kind_of_rank = np.searchsorted(sorted(from_rank), np.arange(len(stand_in_of_rank)), side="right")
+    return bool((kind_of_rank == kind_of_rank[stand_in_of_rank]).all())
 
 
 def _can_collapse(hardware: Description, axes: Sequence[Axis]) -> bool:

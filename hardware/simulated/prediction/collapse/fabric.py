@@ -21,11 +21,7 @@ from hardware.simulated.prediction.collapse.symmetry import HINT, CannotCollapse
 
 
 class CollapsedFabric(Fabric):
-    """The connection between the ranks of a run in which only the first rank of each class is simulated.
-
-    Attributes:
-        symmetry: the classes of ranks.
-    """
+    """The connection between the ranks of a run in which only the first rank of each symmetry class is simulated."""
 
     def __init__(
         self,

@@ -75,9 +75,6 @@ class _Prepared:
 class CollapsedLinks:
     """The links of a run in which only the first rank of each class is simulated.
 
-    Args:
-        symmetry: the classes of ranks, and the translations between them.
-
     Attributes:
         cannot_rotate: whether the run has ended at an exchange that `rotate` does not allow.
     """
@@ -137,13 +134,12 @@ class CollapsedLinks:
         self._active[self._number] = prepared
         for colour, links in prepared.colours:
             self._colours[colour][links] = True
+        gathered = _Gathered(prepared, self._env, ended, self._judge, self._number)
         if prepared.program is not None:  # the reduced plan is solved now, with whatever else is in flight
-            gathered = _Gathered(prepared, self._env, ended, self._judge, self._number)
             self._links.begin(prepared.program, gathered.over)
             return
         assert prepared.taken_s is not None and prepared.carried is not None
         self._carried += prepared.carried
-        gathered = _Gathered(prepared, self._env, ended, self._judge, self._number)
         for taken_s in np.unique(prepared.taken_s).tolist():  # the ends are known, and only have to be scheduled
             indices = np.flatnonzero(prepared.taken_s == taken_s)
             event = self._env.timeout(taken_s)
@@ -173,10 +169,9 @@ class CollapsedLinks:
                 leaders &= np.frombuffer(colour, bool) == np.frombuffer(other_colour, bool)  # in both, or in neither
         if leaders.any():
             return ""
-        return (
-            f"collapse: ranks that do the same work end exchanges up to {self._spread_s:.2g} s apart, and none is "
-            f"always the last, so one cannot represent all: {HINT}, or let symmetric ranks fill whole hosts"
-        )
+        spread = f"ranks that do the same work end exchanges up to {self._spread_s:.2g} s apart"
+        fix = f"{HINT}, or let symmetric ranks fill whole hosts"
+        return f"collapse: {spread}, and none is always the last, so one cannot represent all: {fix}"
 
     def _look_up(self, plan: Plan, devices: np.ndarray) -> _Prepared:
         """Return the prepared plan of a group, from the cache if possible."""
@@ -278,10 +273,9 @@ class CollapsedLinks:
             if prepared.program is not None and other.program is not None:
                 continue
             if len(np.intersect1d(prepared.links, other.links)):
-                raise CannotCollapse(
-                    f"collapse: an exchange whose ranks play different roles, such as one along a tree, overlaps with "
-                    f"another on the same links, which is not modelled: {HINT}"
-                )
+                exchange = "an exchange whose ranks play different roles, such as one along a tree"
+                problem = f"{exchange}, overlaps with another on the same links, which is not modelled"
+                raise CannotCollapse(f"collapse: {problem}: {HINT}")
 
     def _judge(self, number: int, ends_s: np.ndarray) -> None:
         """Record the spread of a plan that has ended, and keep only those leaders that have ended last in it."""

@@ -84,7 +84,6 @@ def quotient(plan: Plan, siblings: np.ndarray, symmetry: Symmetry, wires: Wires,
     Args:
         plan: the rounds of transfers that each group carries out.
         siblings: the ranks of a group and of its translations, shape (groups, ranks).
-        wires: the network's links.
         kinds: the kinds of links so far. This function merges those that the plan shows to be symmetric.
     """
     rounds = [_Transfers.of(step, plan, siblings, symmetry, wires) for step, _ in plan.rounds]

@@ -35,8 +35,7 @@ class Symmetry:
         num_ranks: the number of ranks of the mesh.
         size: the number of translations, which is also the number of ranks in each class.
         classes: for each rank the first rank of its class, shape (ranks,).
-        elements: for each rank the number of the translation that moves the first rank of its class there, shape
-            (ranks,).
+        elements: for each rank the number of the translation that moves its class's first rank there, shape (ranks,).
     """
 
     def __init__(self, axes: Sequence[Axis], steps: Sequence[int] | None = None) -> None:
@@ -74,18 +73,16 @@ class Symmetry:
         group_elements = np.sort(elements[classes == classes[0]])  # these must be the same for all its classes
         for first_rank in np.unique(classes):
             if not np.array_equal(np.sort(elements[classes == first_rank]), group_elements):
-                raise CannotCollapse(
-                    f"collapse: ranks {_abbreviate_ranks(group)} form a group that the mesh does not repeat: {HINT}"
-                )
+                problem = f"ranks {_abbreviate_ranks(group)} form a group that the mesh does not repeat"
+                raise CannotCollapse(f"collapse: {problem}: {HINT}")
         if len(group_elements) == self.size:
             return np.sort(group)[None]
         all_elements = np.arange(self.size)  # translations that give the same sibling get the same `lowest`
         lowest = self._add_translations(all_elements[:, None], group_elements[None, :]).min(1)
         distinct, counts = np.unique(lowest, return_counts=True)
         if group_elements[0] != 0 or (counts != len(group_elements)).any():
-            raise CannotCollapse(
-                f"collapse: ranks {_abbreviate_ranks(group)} form a group that overlaps with an equivalent one: {HINT}"
-            )
+            problem = f"ranks {_abbreviate_ranks(group)} form a group that overlaps with an equivalent one"
+            raise CannotCollapse(f"collapse: {problem}: {HINT}")
         return np.sort(self.translated(group[None, :], distinct[:, None]), axis=1)
 
     def cut_for(self, group: np.ndarray) -> "Symmetry":

@@ -168,12 +168,8 @@ class Block:
         except NotRepeatable as reason:
             return library.passes.setdefault(str(reason), str(reason))
         autocast = torch.is_autocast_enabled("cpu") and torch.get_autocast_dtype("cpu")
-        modes = (
-            torch.is_grad_enabled(),
-            autocast,
-            watchers.collected() is None,
-            *[module.training for module in self._modules],
-        )
+        training = [module.training for module in self._modules]
+        modes = torch.is_grad_enabled(), autocast, watchers.collected() is None, *training
         parameter_types = [(parameter.shape, parameter.dtype) for parameter in parameters]
         key = self._number, Like.of(args[0]), other_arguments, modes, *parameter_types
         if key not in library.passes or (key in library.by_position and (key, self._positions) not in library.passes):

@@ -103,9 +103,7 @@ class Burst:
         ends_s = dict[Collective, float]()
         lane_s = 0.0  # the end of the last collective, before which the next one cannot begin
         other_streams = [other for other in device.kernels._streams if other is not stream]
-        device.kernels._streams[stream] = (
-            None  # an ordered set, in which the kernels of other streams look for this one
-        )
+        device.kernels._streams[stream] = None  # an ordered set, in which other streams' kernels look for this one
         for step in self._steps:
             if isinstance(step, _Run):
                 end_s = stream.end_s

@@ -183,9 +183,8 @@ class TapedDevice(StreamDevice):
         recording = self.writing
         assert recording is not None
         stream = self._get_stream_for_tape()
-        recording.tape.entries.append(
-            Post(stream, collective) if isinstance(collective, Message) else Start(stream, collective)
-        )
+        entry = Post(stream, collective) if isinstance(collective, Message) else Start(stream, collective)
+        recording.tape.entries.append(entry)
         recording.pending.add(collective)
         with self.unrecorded():
             work = None if recording.is_dry_run else call()

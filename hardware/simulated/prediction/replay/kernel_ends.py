@@ -2,6 +2,9 @@
 
 Nothing is fused across the ends of a pass or of a block, as when torchtitan compiles each block by itself, nor across
 the point at which a parameter's gradient is complete.
+
+The thread's meter (costs/gpu_meter.py) does the fusing. It also lets a matmul add its result to a gradient without a
+further kernel. For that it lists the last matmuls of a backward pass in `_matmuls`, as (result's storage, seconds).
 """
 
 from collections.abc import Callable, Sequence
@@ -31,10 +34,10 @@ def between_ends(forward: Callable[[], Any], inputs: Any, parameters: Sequence[A
     output = forward()
     if is_fusing():
         end_before(output)
-        for tensor in (inputs, output):
+        for tensor in (inputs, output):  # the block's backward pass lies between the gradients of these two
             if isinstance(tensor, torch.Tensor) and tensor.grad_fn is not None:
                 tensor.register_hook(end_before)
-        for parameter in parameters:
+        for parameter in parameters:  # their hooks outlive the pass, so they are registered only once
             if parameter.is_leaf and end_before not in (parameter._backward_hooks or {}).values():
                 parameter.register_hook(end_before)
                 parameter.register_post_accumulate_grad_hook(end_after)

@@ -27,7 +27,6 @@ class ReplayedPasses(Repeats):
     Attributes:
         in_pass: whether a declared pass is running.
         replays_blocks: whether its blocks may be replayed.
-        replayed: the number of passes that were replayed.
         steps: replays whole steps.
     """
 
@@ -36,7 +35,7 @@ class ReplayedPasses(Repeats):
         self.player = blocks.player
         self.in_pass = False
         self.replays_blocks = False
-        self.replayed = 0
+        self.replayed = 0  # a number of passes
         self.steps = ReplayedSteps(self.player, blocks.replays)
         self._done = (0, 0.0)  # the finished steps, and the finished fraction of the present one
         self._tapes: dict[Hashable, Tape | str] = {}  # by owner and size of a micro-batch: a tape, or why there is none
@@ -48,7 +47,8 @@ class ReplayedPasses(Repeats):
 
     def advance(self, done_frac: float) -> None:
         """Note that this fraction of the present step's passes is over."""
-        self._done = max(self._done, (self.player.device.memory.steps - 1, done_frac))
+        finished_steps = self.player.device.memory.steps - 1  # the memory counts the steps that have begun
+        self._done = max(self._done, (finished_steps, done_frac))  # progress never goes back
 
     @override
     def passes(self, micro_batches: Sequence[MicroBatch], owner: Hashable, last_differs: bool) -> Iterator[MicroBatch]:
@@ -56,9 +56,9 @@ class ReplayedPasses(Repeats):
             key = owner, len(micro_batch)
             self.advance(number / len(micro_batches))
             follows_equal_size = number > 0 and len(micro_batch) == len(micro_batches[number - 1])
-            is_last = last_differs and number == len(micro_batches) - 1
-            may_replay = self.blocks.replays and follows_equal_size and not is_last
-            end_before()
+            is_different_last = last_differs and number == len(micro_batches) - 1
+            may_replay = self.blocks.replays and follows_equal_size and not is_different_last
+            end_before()  # ends the kernel that is being fused, so that none spans two passes
             if may_replay and isinstance(tape := self._tapes.get(key), Tape):
                 self.player.play(tape, is_pass=True)
                 self.replayed += 1
@@ -70,7 +70,7 @@ class ReplayedPasses(Repeats):
             else:
                 with self.running():
                     yield micro_batch
-        self.player.device.memory.sort(self.blocks.modules)
+        self.player.device.memory.sort(self.blocks.modules)  # classifies the memory as weights, gradients and optimizer
 
     @override
     def stage(self, num_micro_batches: int, splits_backward: bool) -> StagePasses:
@@ -112,24 +112,28 @@ class _ReplayedStage(StagePasses):
     @override
     def run(self, part: str, micro_batch: int, compute: Callable[[], Result]) -> Result:
         result = self._run(part, micro_batch, compute)
-        if part not in ("forward", "loss") and micro_batch == self._count - 1:
+        is_backward = part not in ("forward", "loss")
+        if is_backward and micro_batch == self._count - 1:  # the gradients are complete, so classify the memory
             self._passes.player.device.memory.sort(self._passes.blocks.modules)
         return result
 
     def _run(self, part: str, micro_batch: int, compute: Callable[[], Result]) -> Result:
+        """Run a part of the first micro-batch, record it in the second, and play it in later ones if possible."""
         passes = self._passes
-        may_replay = self._passes.blocks.replays and micro_batch > 0
+        may_replay = passes.blocks.replays and micro_batch > 0
         end_before()
         if part == "forward":
             is_spoiled = any(isinstance(recorded, str) for recorded in self._parts.values())
             is_recorded = "forward" in self._parts and not is_spoiled
             self._replayed[micro_batch] = may_replay and is_recorded
-            passes.replayed += may_replay and is_recorded
+            if self._replayed[micro_batch]:
+                passes.replayed += 1
         else:
             passes.advance(micro_batch / self._count)
         if self._replayed[micro_batch]:
             return self._play(part)
-        with passes.running(not self._splits_backward):  # a split backward pass walks through the graph of the blocks
+        # A split backward pass walks through the graph inside the blocks, which a replayed block does not have.
+        with passes.running(replays_blocks=not self._splits_backward):
             if may_replay and part not in self._parts:
                 return self._record(part, compute)
             return _compute_and_end_kernel(compute)
@@ -147,15 +151,16 @@ class _ReplayedStage(StagePasses):
         player = self._passes.player
         if isinstance(recorded, str):
             self._passes.blocks.give_up(f"the {part} part of a stage's pass cannot be replayed: {recorded}")
-        assert not isinstance(recorded, str)
-        player.play(recorded[0], is_pass=True)
+        assert not isinstance(recorded, str)  # `give_up` does not return
+        tape, described_result = recorded
+        player.play(tape, is_pass=True)
 
         def make_tensors(description: Any) -> Any:
             if isinstance(description, Like):
                 return player.new(description).requires_grad_(description.requires_grad)
             return None if description is None else tuple(map(make_tensors, description))
 
-        return make_tensors(recorded[1])
+        return make_tensors(described_result)
 
 
 def _compute_and_end_kernel(compute: Callable[[], Result]) -> Result:

@@ -38,8 +38,8 @@ class Replay:
     """The replay of one run.
 
     Args:
-        applies: whether tensors are fake, and `can_replay` holds.
-        replays: whether work is replayed. If not, all work is run, and the passes are only followed.
+        applies: whether tensors are fake, and `can_replay` holds. If not, nothing is patched.
+        replays: whether work is replayed. If not, all work is run, but passes still report progress and memory.
         reserves: whether collectives that are likely to have their links to themselves bypass the network's events.
         rotates: whether ranks within a host also count as symmetric; see `CollapsedLinks.rotate`.
 
@@ -67,9 +67,11 @@ class Replay:
             return Replay(applies=True, replays=False, rotates=self._rotates)
         if not isinstance(links := self._machine.fabric.links, ReservedLinks):
             return None
-        if links.cannot_rotate:
-            return Replay(True, self._replays, self._reserves, rotates=False)
-        return None if links.were_alone() else Replay(applies=True, replays=True, reserves=False, rotates=self._rotates)
+        if links.cannot_rotate:  # an exchange has treated the ranks of a host differently
+            return Replay(applies=True, replays=self._replays, reserves=self._reserves, rotates=False)
+        if not links.were_alone():  # other exchanges have used the links that a collective had reserved
+            return Replay(applies=True, replays=True, reserves=False, rotates=self._rotates)
+        return None
 
     def samples_done(self, program: Program) -> int:
         """Return the samples of the finished steps, and those of the present one in proportion to its passes."""
@@ -100,24 +102,25 @@ class Replay:
             links.reserves = self._replays and self._reserves
             if self._rotates:
                 links.rotate()
-        call = nn.Module.__call__
-        meet = SimulatedGroup._meet
-        post = Messages.post_on
-        thread = self._thread
+        original_call = nn.Module.__call__
+        original_meet = SimulatedGroup._meet
+        original_post = Messages.post_on
+        thread = self._thread  # has `passes` only in the threads of ranks; see `of_rank`
 
         def is_outermost() -> bool:
             passes = getattr(thread, "passes", None)
             return passes is not None and passes.in_pass and passes.blocks.called is None
 
         def call_outermost(module: nn.Module, /, *args: Any, **kwargs: Any) -> Any:
+            """Call a model in a declared pass, and let its blocks be replayed meanwhile."""
             passes = thread.passes
-            blocks = thread.passes.blocks
+            blocks = passes.blocks
             blocks.find(module)
-            blocks.called = set()
+            blocks.called = set()  # until it is None again, the calls of submodules are not the outermost
             # The hooks of DDP's reducer hang on autograd's nodes, where a replayed block does not reach them.
             blocks.may_replay = passes.replays_blocks and not isinstance(module, DistributedDataParallel)
             try:
-                return call(module, *args, **kwargs)
+                return original_call(module, *args, **kwargs)
             finally:
                 blocks.called = None
 
@@ -125,16 +128,16 @@ class Replay:
             return hasattr(thread, "passes") and thread.passes.player.device.writing is not None
 
         def record_meet(group: SimulatedGroup, /, *args: Any, **kwargs: Any) -> Any:
-            return thread.passes.player.meet(meet, group, *args, **kwargs)
+            return thread.passes.player.meet(original_meet, group, *args, **kwargs)
 
         def record_post(messages: Messages, /, *args: Any) -> Any:
-            return thread.passes.player.post(post, messages, *args)
+            return thread.passes.player.post(original_post, messages, *args)
 
-        with (
+        with (  # a replacement is called only while its condition holds in the calling thread
             replaced(Messages, {"post_on": record_post}, is_recording),
             replaced(nn.Module, {"__call__": call_outermost}, is_outermost),
             replaced(SimulatedGroup, {"_meet": record_meet}, is_recording),
-            rare_full_collections(),  # hosts issue whole steps ahead of their devices
+            rare_full_collections(),  # hosts queue whole steps ahead of their devices, so many objects are alive
         ):
             yield
 

@@ -17,15 +17,15 @@ from harness.environment.patching import patch
 from harness.environment.torch_private import FakeTensor
 
 POSITION = "layer_idx"  # the attribute in which the blocks of transformers differ, although few of them read it
-_PLAIN = (int, float, str, bytes, type(None), Enum, range, torch.dtype, torch.device, torch.memory_format)
-_CODE = (type, BuiltinFunctionType, ModuleType, torch._ops.OpOverload, torch._ops.OpOverloadPacket)
+_BY_VALUE = (int, float, str, bytes, type(None), Enum, range, torch.dtype, torch.device, torch.memory_format)
+_BY_IDENTITY = (type, BuiltinFunctionType, ModuleType, torch._ops.OpOverload, torch._ops.OpOverloadPacket)
 _HOOKS = ("_forward_pre_hooks", "_forward_hooks", "_backward_pre_hooks", "_backward_hooks")
-_OF_EVERY_MODULE = set(vars(nn.Module())) - {"training", "_parameters", "_buffers", "_modules"}
+_MODULE_BOOKKEEPING = set(vars(nn.Module())) - {"training", "_parameters", "_buffers", "_modules"}  # mostly for hooks
 _MOST_OBJECTS = 2000  # a block that refers to more, as to a whole model or to FSDP's state, is not compared
 
 
 class Signature:
-    """Describes objects by their content.
+    """Turns objects into hashable descriptions, which are equal if the objects have equal content.
 
     Args:
         position: returns the position of a process group among those of the rank.
@@ -33,7 +33,7 @@ class Signature:
 
     def __init__(self, position: Callable[[dist.ProcessGroup], int | None]) -> None:
         self._position = position
-        self._seen: dict[int, tuple[int, object]] = {}  # keeps objects alive, so that their ids stay theirs
+        self._seen: dict[int, tuple[int, object]] = {}  # by id: the visit's number, and the object, lest ids be reused
 
     def of_forward(self, module: nn.Module, forward: Callable[..., Any]) -> Hashable:
         """Describe a module without its own hooks, which run outside of `forward`.
@@ -42,13 +42,13 @@ class Signature:
             NotRepeatable: if it refers to something whose content cannot be compared.
         """
         self._seen[id(module)] = 0, module
-        return self._describe_module(module, {"forward"}), self.of(forward)
+        return self._describe_module(module, is_root=True), self.of(forward)
 
     def of(self, thing: Any) -> Hashable:
         """Describe an object; see `of_forward`."""
-        if isinstance(thing, _PLAIN):
+        if isinstance(thing, _BY_VALUE):
             return type(thing), thing
-        if isinstance(thing, _CODE):
+        if isinstance(thing, _BY_IDENTITY):
             return thing
         if isinstance(thing, list | tuple):
             return type(thing), *[self.of(part) for part in thing]
@@ -56,8 +56,9 @@ class Signature:
             return dict, *[(self.of(key), self.of(value)) for key, value in thing.items()]
         if isinstance(thing, set | frozenset):
             return frozenset([self.of(member) for member in thing])
-        if id(thing) in self._seen:
-            return "again", self._seen[id(thing)][0]  # its number in the order of visits, which also ends cycles
+        if id(thing) in self._seen:  # a shared object or a cycle
+            visit_number, _ = self._seen[id(thing)]
+            return "again", visit_number
         if len(self._seen) > _MOST_OBJECTS:
             raise NotRepeatable("it refers to too many objects")
         self._seen[id(thing)] = len(self._seen), thing
@@ -68,7 +69,7 @@ class Signature:
             layout = Like.of(thing)  # parameters may lie anywhere in one flat vector
             return layout._replace(offset=0, storage_bytes=0) if isinstance(thing, nn.Parameter) else layout
         if isinstance(thing, nn.Module):
-            content = self._describe_module(thing, set())
+            content = self._describe_module(thing, is_root=False)
             return content, *[self.of(list(getattr(thing, name).values())) for name in _HOOKS]
         if isinstance(thing, dist.ProcessGroup):
             return dist.ProcessGroup, self._position(thing), thing.size()
@@ -77,8 +78,8 @@ class Signature:
         if isinstance(thing, MethodType):
             return self.of((thing.__func__, thing.__self__))
         if isinstance(thing, FunctionType):
-            closure = thing.__closure__ or ()
-            cells = [cell.cell_contents for cell in closure if not repr(cell).endswith("empty>")]  # empty ones raise
+            closure = thing.__closure__ or ()  # reading an unbound cell raises, so such cells are skipped by their repr
+            cells = [cell.cell_contents for cell in closure if not repr(cell).endswith("empty>")]
             return thing.__code__, self.of((cells, thing.__defaults__, thing.__kwdefaults__))
         if isinstance(thing, torch.Tensor) or type(thing).__module__.startswith("torch.distributed"):
             raise NotRepeatable(f"it refers to a {type(thing).__name__}")
@@ -86,11 +87,13 @@ class Signature:
             return type(thing), self.of(vars(thing))
         return _Same(thing)
 
-    def _describe_module(self, module: nn.Module, left_out: set[str]) -> Hashable:
-        names = sorted(vars(module).keys() - _OF_EVERY_MODULE - left_out - {POSITION})
+    def _describe_module(self, module: nn.Module, is_root: bool) -> Hashable:
+        """Describe a module's class and attributes. The root is the module of `of_forward`, whose hooks do not run."""
+        left_out = {POSITION, "forward"} if is_root else {POSITION}
+        names = sorted(vars(module).keys() - _MODULE_BOOKKEEPING - left_out)
         kind: Any = type(module)
-        if left_out and is_sharded(module):  # FSDP gives it a class of its own and state, which only its hooks use
-            kind = kind.__bases__[-1]
+        if is_root and is_sharded(module):  # FSDP gives it a subclass and state, which only FSDP's hooks use
+            kind = kind.__bases__[-1]  # the class that it had before
             names = [name for name in names if not name.startswith("__composable")]
         children = list(module._modules.values())  # the names of a Sequential's children are their positions
         attributes = vars(module) | {"_modules": children}
@@ -129,7 +132,8 @@ def positions_read(module: nn.Module) -> Iterator[list[nn.Module]]:
         readers.append(reader)
         return vars(reader)[POSITION]
 
-    spy = property(read, lambda owner, value: vars(owner).update({POSITION: value}))
+    # A property of the class takes precedence over the instances' attribute, so it sees every read.
+    spy = property(fget=read, fset=lambda owner, value: vars(owner).update({POSITION: value}))
     with ExitStack() as stack:
         for kind in {type(inner) for inner in module.modules() if POSITION in vars(inner)}:
             if POSITION in vars(kind):  # the class has the attribute itself, so assume that it is read

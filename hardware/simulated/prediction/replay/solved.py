@@ -15,33 +15,33 @@ ROUNDING = 1e-12  # fraction of a time below which two times differ only by roun
 
 
 class SolvedLinks(Links):
-    """Links whose bandwidths never change, as those of a collapsed run."""
+    """Links whose bandwidths never change, so that a `Program`, a plan with its routes, is solved alone only once."""
 
     def __init__(self, network: Network, engine: Engine, num_devices: int) -> None:
         super().__init__(network, engine, num_devices)
         self._network = network
         self._num_devices = num_devices
-        self._solved: dict[Program, tuple[float | None, np.ndarray, np.ndarray]] = {}
+        self._solved: dict[Program, tuple[float | None, np.ndarray, np.ndarray]] = {}  # the results of `solved`
         self._counts: dict[Program, int] = {}  # how often each has been alone
 
     def solved(self, made: Program) -> tuple[float | None, np.ndarray, np.ndarray]:
-        """Return what a program takes on idle links.
+        """Return what the program `made` takes on idle links.
 
         Returns:
             its seconds, or None if its ranks do not end together; the numbers of its links; and the fields of `Traffic`
             for these, shape (4, links).
         """
         if made not in self._solved:
-            quiet, links = self._idle
-            ends = list[float]()
-            before = links.carried()
-            begin_s = quiet.env.now
-            links.begin(made, lambda _: ends.append(quiet.env.now - begin_s))
-            quiet.env.run()
-            carried = links.carried() - before
+            scratch_engine, scratch_links = self._idle
+            ends_s = list[float]()
+            carried_before = scratch_links.carried()
+            begin_s = scratch_engine.env.now
+            scratch_links.begin(made, lambda _: ends_s.append(scratch_engine.env.now - begin_s))
+            scratch_engine.env.run()
+            carried = scratch_links.carried() - carried_before
             used = np.flatnonzero(carried.any(0))
-            together = max(ends) - min(ends) <= ROUNDING * max(ends)
-            self._solved[made] = max(ends) if together else None, used, carried[:, used]
+            end_together = max(ends_s) - min(ends_s) <= ROUNDING * max(ends_s)
+            self._solved[made] = (max(ends_s) if end_together else None), used, carried[:, used]
         return self._solved[made]
 
     def count(self, made: Program, times: int) -> None:
@@ -58,7 +58,8 @@ class SolvedLinks(Links):
 
     @override
     def _lockstep_s(self, program: Program) -> float | None:
-        taken_s = self.solved(program)[0]
+        """Return the time without set-up. Any program whose ranks end together has one, and so skips the solver."""
+        taken_s, _, _ = self.solved(program)
         return None if taken_s is None else taken_s - program.plan.setup_s
 
     @override
@@ -69,5 +70,6 @@ class SolvedLinks(Links):
 
     @cached_property
     def _idle(self) -> tuple[_Quiet, Links]:
+        """A copy of the network with a clock of its own, on which programs are timed without disturbing the run."""
         quiet = _Quiet()
         return quiet, Links(self._network, quiet, self._num_devices)  # type: ignore[arg-type]

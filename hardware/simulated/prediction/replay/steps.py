@@ -20,15 +20,12 @@ class ReplayedSteps:
 
     Args:
         replays: whether steps are replayed. If not, all are run.
-
-    Attributes:
-        replayed: the number of steps that were replayed.
     """
 
     def __init__(self, player: Player, replays: bool) -> None:
         self._player = player
         self._replays = replays
-        self.replayed = 0
+        self.replayed = 0  # a number of steps
         self._tapes: dict[Hashable, Tape] = {}
         self._taken = Counter[Hashable]()
 

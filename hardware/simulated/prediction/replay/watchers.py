@@ -1,21 +1,22 @@
 """Supports dispatch modes and hooks that watch a forward pass. Most must see each operator, so no block is replayed.
 
-One kind need not: a dispatch mode with a `weakref.WeakSet` named `storages`, in which it collects what operators
-allocate (algorithms/parts/step/footprint.py). It gets one storage for all that a replayed block keeps.
+The exception is a *collecting* mode, which measures activations (algorithms/parts/step/footprint.py). It adds what
+operators allocate to a `weakref.WeakSet` named `storages`. For a replayed block, one stand-in storage is added there.
 """
 
 import weakref
 
 import torch
 
-_OWN_MODES = 2  # fake tensors, and the meter
+_SIMULATOR_MODES = 2  # the dispatch modes that are always on: fake tensors, and the meter that times operators
 
 
 def must_see_operators() -> bool:
     """Return whether something wants to see each operator, or each tensor that autograd saves."""
     if torch._C._autograd._top_saved_tensors_default_hooks(True) is not None:
         return True
-    return torch._C._len_torch_dispatch_stack() > _OWN_MODES + (collected() is not None)
+    harmless_modes = _SIMULATOR_MODES if collected() is None else _SIMULATOR_MODES + 1
+    return torch._C._len_torch_dispatch_stack() > harmless_modes
 
 
 def collected() -> weakref.WeakSet | None:
@@ -30,7 +31,7 @@ def collected_bytes() -> int:
 
 
 def collect(output: torch.Tensor, kept_bytes: int) -> torch.UntypedStorage | None:
-    """Show a collecting mode the output of a replayed block, and return a storage that stands for what it keeps."""
+    """Show a collecting mode a replayed block's output, and return the storage that stands for its activations."""
     if (storages := collected()) is None:
         return None
     stand_in = torch.UntypedStorage(kept_bytes, device="meta")
