@@ -26,8 +26,9 @@ _NUMBERS = {  # the pattern of a number in each style, such as 1,234.5 or 1.234,
     for style, (mark, group) in _MARKS.items()
 }
 _SYMBOLS = str.maketrans("−’", "-'", "$€£¥")  # makes typographic signs plain, and deletes currencies
-# matches codes such as `B/7 12`, but not `ca. 12` or `12 kg`
+# A code, such as `B/7 12`, has digits and a letter, or is like `123-4567`. `ca. 12` and `12 kg` are no codes.
 _CODE = re.compile(r"(?![a-z.]+ \d+$|[\d.,]+ \D+$)(?=.*\d)(?=.*[A-Za-z]|\d{3,}[-/]\d{4})")
+# This matches the end of a column's name that suggests identifiers, as in `order_id`, `Invoice No.` and `userId`.
 _ID_NAME = re.compile(r"(\b|_)(?i:id|no|nr|code|key|sku|ticket|invoice|serial|zip|postcode)\.?$|[a-z](ID|Id|No|Code)$")
 TEXT = np.dtypes.StringDType()
 FEW = 20  # a column with at most this many different values may be categories, whatever they look like
@@ -96,12 +97,12 @@ def numeric_columns(
     Raises:
         UserError: if a column of numbers also has text, or its decimal separator is ambiguous.
     """
-    readings = {}
+    readings = {}  # for each column of numbers, its values in every style that fits
     proven: set[str] = set()  # the styles that are the only fit for some column
     for name in names:
         if by_style := _parse_in_each_style(table, name, decimal, required):
             readings[name] = by_style
-            if len(by_style) == 1 and name not in table.typed:
+            if len(by_style) == 1 and name not in table.typed:  # `typed` columns are stored as numbers, not as text
                 proven.update(by_style)
     proven = proven or set(usual)
     return {name: _choose_reading(table, name, by_style, proven) for name, by_style in readings.items()}, proven
@@ -113,13 +114,13 @@ def _parse_in_each_style(table: "Columns", name: str, decimal: str, required: bo
     decimal = "point" if name in table.typed else decimal
     with suppress(ValueError):  # NumPy is many times faster on a column that plainly has decimal points
         values = np.where(cells == "", "nan", cells).astype(np.float64)
-        has_points = any("." in cell and np.isinf(number(cell, "comma")) for cell in cells[:100].tolist())
-        if decimal != "comma" and has_points and not np.isinf(values).any():
+        proves_points = any("." in cell and np.isinf(number(cell, "comma")) for cell in cells[:100].tolist())  # as 1.5
+        if decimal != "comma" and proves_points and not np.isinf(values).any():
             return {"point": values}
     distinct, index = numbered_texts(cells)
     by_style = {style: np.array([number(cell, style) for cell in distinct])[index] for style in _MARKS}
     allowed = {style: values for style, values in by_style.items() if decimal in ("auto", style)}
-    fitting = {style: values for style, values in allowed.items() if not np.isinf(values).any()}
+    fitting = {style: values for style, values in allowed.items() if not np.isinf(values).any()}  # inf: not a number
     if fitting:
         _check_currency(table, name, distinct)
         return fitting
@@ -127,7 +128,8 @@ def _parse_in_each_style(table: "Columns", name: str, decimal: str, required: bo
     is_number = ~is_text & ~np.isnan(by_style["point"])
     if not required and (is_text.sum() >= is_number.sum() or _are_codes(name, cells[is_number], cells[is_text])):
         return {}
-    row = min(map(np.isinf, allowed.values()), key=np.sum).argmax()  # the first bad cell in the style that fits best
+    is_bad = min(map(np.isinf, allowed.values()), key=np.sum)  # the bad cells of the style that has the fewest
+    row = is_bad.argmax()  # the first of them
     fix = "correct it, or list the column in problem.categorical or problem.ignore"
     fix = fix if is_text[row] else f"use one decimal separator, which fits problem.decimal={decimal}"
     raise UserError(f"{table.place(row)} has {cells[row]!r:.40} among the numbers of {name}: {fix}")
@@ -167,8 +169,8 @@ def _choose_reading(table: "Columns", name: str, readings: dict[str, np.ndarray]
         return first
     if len(proven) == 1:
         return readings[next(iter(proven))]
-    row = np.flatnonzero(np.nan_to_num(first - others[0]))[0]
-    if table.separator == "," and "," not in table.cells[name][row]:
+    row = np.flatnonzero(np.nan_to_num(first - others[0]))[0]  # the first row in which the two styles differ
+    if table.separator == "," and "," not in table.cells[name][row]:  # between commas, 1.234 has a decimal point
         return readings["point"]
     cell = f"{table.place(row)} has {table.cells[name][row]} in {name}"
     fix = "set problem.decimal=point or problem.decimal=comma"

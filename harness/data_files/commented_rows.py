@@ -17,15 +17,15 @@ from harness.data_files.header import BLANKS, HEAD, find_separator, tabbed
 from harness.data_files.text import read_lines
 from harness.errors import UserError
 
-# Each language has its own errors. Most end in ! or ?, as #WERT! does, and differ from a comment by the cells beside
-# them. The others are listed, since they look like #NODES. A cell that is too narrow for its number shows ####.
+# Spreadsheet errors differ by language. Most end in ! or ?, as #WERT! does. A comment may look the same, so these
+# count only beside another cell. Errors without ! or ? look like the comment #NODES, so they are listed one by one.
 _MARKED_ERROR = r"\#[¡¿]?[A-ZÀ-ÞА-Я][A-ZÀ-ÞА-Я/0_]*[!?]"
 SPREADSHEET_ERROR = re.compile(
     rf"""
     \#(N/[A-Z]|I/T|Н/Д|NV|SAKNAS|PUUTTUU|HIÁNYZIK|NENÍ_K_DISPOZICI|YOK|GETTING_DATA)\b
-    | {_MARKED_ERROR}(?=\s*[,;|\#\d])
-    | (?<=\S[,;|\t]){_MARKED_ERROR}\s*$
-    | \#\#\#+(?=[,;|\t]\s*\d)
+    | {_MARKED_ERROR}(?=\s*[,;|\#\d])     # before another cell
+    | (?<=\S[,;|\t]){_MARKED_ERROR}\s*$   # as the last of several cells
+    | \#\#\#+(?=[,;|\t]\s*\d)             # a cell that is too narrow for its number shows only hash signs
     """,
     re.VERBOSE,
 )
@@ -70,7 +70,7 @@ def read_commented_rows(path: str, field: str) -> CommentedRows:
     rows = []
     comments = []
     number = 1
-    for content in remaining:
+    for content in remaining:  # `_split_line` takes further lines from this iterator if a quoted cell spans them
         text = lines[number - 1].rstrip()
         try:
             cells, num_lines = _split_line(content, remaining, delimiter)
@@ -129,7 +129,8 @@ def _remove_comment(line: str) -> str:
         if SPREADSHEET_ERROR.match(line, mark.start()):
             return line
         stands_alone = before[-1:].isspace() and not line[mark.end() : mark.end() + 1].strip()  # as in "a # b"
-        if stands_alone or _NUMBERS.fullmatch(before) or re.search(r"\d\s+$", before):
+        follows_numbers = _NUMBERS.fullmatch(before) or re.search(r"\d\s+$", before)  # as in "0 1#back" or "a 5 #b"
+        if stands_alone or follows_numbers:
             return f"{before}\n"
     return line
 

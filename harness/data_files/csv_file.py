@@ -30,7 +30,8 @@ def read_cells(path: Path, lines: Iterator[str], start: Start, width: int) -> tu
     import pandas as pd  # noqa: PLC0415 - takes half a second, and workers get the parsed rows
 
     lines, separator = (map(tabbed, lines), "\t") if start.separator == BLANKS else (lines, start.separator)
-    rows = islice(_check_rows(path, lines, separator, start, width), int(start.is_header), None)
+    num_header_rows = 1 if start.is_header else 0
+    rows = islice(_check_rows(path, lines, separator, start, width), num_header_rows, None)
     options = {"header": None, "usecols": range(width), "dtype": object, "na_filter": False, "low_memory": False}
     options |= {"skipinitialspace": True, "skip_blank_lines": False}
     chunks = []
@@ -42,11 +43,12 @@ def read_cells(path: Path, lines: Iterator[str], start: Start, width: int) -> tu
         cells = np.strings.strip(values.astype(TEXT)) if text.isascii() else texts(values)
         is_sample = (cells != "").any(axis=1)
         if start.is_header and not _may_repeat(start.cells, cells):
-            repeats = np.flatnonzero(cells[:, -1] == start.cells[width - 1])  # concatenated files repeat the header
-            is_sample[repeats] &= (cells[repeats] != start.cells[:width]).any(axis=1)
+            # Concatenated files repeat the header. A row that ends like it stays only if another cell differs.
+            suspects = np.flatnonzero(cells[:, -1] == start.cells[width - 1])
+            is_sample[suspects] &= (cells[suspects] != start.cells[:width]).any(axis=1)
         chunks.append(cells if is_sample.all() else cells[is_sample])
         ends.append(np.array([end for end, _ in chunk])[is_sample])
-        check_room(path, 2 * len(chunks) * chunks[0].nbytes)
+        check_room(path, 2 * len(chunks) * chunks[0].nbytes)  # concatenating the chunks will copy them
     if not sum(map(len, ends)):
         raise UserError(f"{path} has a header and no rows: export it again")
     cells = np.concatenate(chunks)
@@ -74,7 +76,8 @@ def _check_rows(
     length = len(start.cells)
     for line in lines:
         if '"' not in line and line.count(separator) == length - 1:  # a plain row needs no parser
-            yield (end := end + 1), line
+            end += 1
+            yield end, line
             continue
         try:
             cells, taken = read_next_row(chain([line], lines), separator)
@@ -82,7 +85,7 @@ def _check_rows(
             fix = "close each quote, and double inner ones"
             raise UserError(f"{path} line {end + 1} is not CSV ({error}): {fix}") from error
         end += len(taken)
-        if len(cells) >= width and not "".join(cells[length:]).strip():
+        if len(cells) >= width and not "".join(cells[length:]).strip():  # no needed cell is missing, extras are empty
             yield end, "".join(taken)
         elif "".join(cells).strip():  # an empty row of any length is skipped
             first = "the header" if start.is_header else f"line {start.skipped + 1}"

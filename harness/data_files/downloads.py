@@ -67,14 +67,8 @@ def _write_whole(place: Path) -> Iterator[IO[bytes]]:
 
 def _download(source: Source, file: IO[bytes]) -> None:
     checksum = hashlib.md5(usedforsecurity=False)
-    bar = Progress(
-        BarColumn(),
-        DownloadColumn(),
-        TimeRemainingColumn(),
-        console=Console(stderr=True),
-        transient=True,
-        disable=not is_screen(sys.stderr),
-    )
+    columns = BarColumn(), DownloadColumn(), TimeRemainingColumn()
+    bar = Progress(*columns, console=Console(stderr=True), transient=True, disable=not is_screen(sys.stderr))
     with urllib.request.urlopen(source.address, timeout=_SILENCE_S) as reply:
         announced = reply.length
         size = f" ({announced / 1e6:.3g} MB)" if announced else ""

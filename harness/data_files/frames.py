@@ -43,7 +43,8 @@ def read_parquet(path: Path) -> "pd.DataFrame | None":
     except (ArrowException, OSError) as error:
         reason = " ".join(str(error).split()).partition(". ")[0]
         raise UserError(f"{path} cannot be read as Parquet ({reason}): fetch or convert it again") from error
-    frame = frame.reset_index([name for name in frame.index.names if name is not None and name not in frame.columns])
+    named_indices = [name for name in frame.index.names if name is not None and name not in frame.columns]
+    frame = frame.reset_index(named_indices)  # they become ordinary columns
     object_columns = (column for _, column in frame.items() if column.dtype == object)
     if any(isinstance(cell, dict) for cell in chain.from_iterable(object_columns)):
         frame = pd.json_normalize(frame.to_dict("records"))
@@ -52,8 +53,9 @@ def read_parquet(path: Path) -> "pd.DataFrame | None":
 
 def is_json(path: Path, head: Sequence[str]) -> bool:
     """Return whether a file with these first lines is JSON Lines, or a JSON array of objects."""
-    is_named = bool({".json", ".jsonl", ".ndjson"} & set(map(str.lower, path.suffixes)))
-    return bool(re.search(r"(?m)^\s*[\[{]" if is_named else r'^\s*(\[\s*)?\{\s*"', "".join(head[:10])))
+    has_json_suffix = bool({".json", ".jsonl", ".ndjson"} & set(map(str.lower, path.suffixes)))
+    # With such a suffix, any line may begin with [ or {. Without it, the file itself must begin with {" or [{".
+    return bool(re.search(r"(?m)^\s*[\[{]" if has_json_suffix else r'^\s*(\[\s*)?\{\s*"', "".join(head[:10])))
 
 
 def read_json(path: Path, head: Sequence[str], lines: Iterable[str]) -> tuple["pd.DataFrame", str]:
@@ -66,12 +68,12 @@ def read_json(path: Path, head: Sequence[str], lines: Iterable[str]) -> tuple["p
     """
     import pandas as pd  # noqa: PLC0415 - takes half a second, and workers get the parsed rows
 
-    is_array = re.match(r"\s*\[\s*\{", "".join(head[:10]))
-    parsed = ((number, _parse_json(path, line, number)) for number, line in enumerate(lines, start=1) if line.strip())
+    is_array = re.match(r"\s*\[\s*\{", "".join(head[:10]))  # an array is parsed as a whole, and JSON Lines one by one
+    by_line = ((number, _parse_json(path, line, number)) for number, line in enumerate(lines, start=1) if line.strip())
+    numbered_rows = enumerate(_parse_json(path, "".join(lines), first_line=1), start=1) if is_array else by_line
     counted = "row" if is_array else "line"
     rows = {}
     names = set[str]()
-    numbered_rows = enumerate(_parse_json(path, "".join(lines), 1), start=1) if is_array else parsed
     for number, row in numbered_rows:
         if not isinstance(row, dict):
             raise UserError(f'{path} {counted} {number} is not a JSON object: write each row as {{"name": value, ...}}')

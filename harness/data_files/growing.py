@@ -16,11 +16,7 @@ class Growing:
     """Named arrays that are filled from the front.
 
     An array is allocated once its length can be estimated from the part of the file that has been read. Memory pages
-    that are not written to take no space.
-
-    Args:
-        path: the file, for the error message.
-        dtypes: the dtype of each array, by name.
+    that are not written to take no space. `path` names the file in an error message.
     """
 
     def __init__(self, path: Path, dtypes: Mapping[str, type]) -> None:

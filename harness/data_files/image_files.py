@@ -47,9 +47,7 @@ class Images:
 def digits(test_fraction: float, seed: int) -> tuple[Images, Images]:
     """Return the training and test set of handwritten digits (Alpaydin and Kaynak, UCI 1998), with pixels 0 .. 16.
 
-    Args:
-        test_fraction: the fraction of images held out, in (0, 1).
-        seed: decides which images are held out.
+    The seed chooses the images that are held out, a `test_fraction` in (0, 1) of all.
     """
     pixels, labels = _load_digits()
     order = torch.randperm(len(labels), generator=torch.Generator().manual_seed(seed))
@@ -113,10 +111,7 @@ def _find_files(folder: Path) -> list[Path]:
 
 
 def read(files: list[Path]) -> tuple[Images, Images]:
-    """Return the training and test set.
-
-    Args:
-        files: the result of `files_in`.
+    """Return the training and test set, given the result of `files_in`.
 
     Raises:
         UserError: if a file does not have the format that its name promises.

@@ -13,8 +13,8 @@ class ChunkObserver(Observer):
     @override
     def _pass_probes(self, before: int) -> Sequence[int]:
         """Return the last probe that the finished chunks have passed in this step, if the runner still needs it."""
+        # A chunk (samples/chunks.py) may take several steps. These two sample counts leave out all unfinished chunks.
         began, ended = self._program.in_flight.count_finished(self._place.rank, before, self.samples)
-        passed = self._probes.count_until(ended)
-        if self._probes.count_until(began) < passed and self._probes.samples[passed - 1] >= self._place.probes_from:
-            return [passed - 1]
-        return ()
+        last_probe = self._probes.count_until(ended) - 1
+        is_new = last_probe >= self._probes.count_until(began)
+        return [last_probe] if is_new and self._probes.samples[last_probe] >= self._place.probes_from else ()

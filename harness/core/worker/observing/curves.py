@@ -31,7 +31,8 @@ WITHOUT_CURVE = (
 )
 
 Sums = dict[str, tuple[float, int]]  # by key, the sum of the values and their number
-StampedSums = list[tuple[int, Sums]]  # sums, each with a "stamp": a sample count that identifies their row
+# A history row covers the samples between two milestones. A "stamp" is a sample count in that range, and names the row.
+StampedSums = list[tuple[int, Sums]]  # pairs of a stamp and its sums
 
 
 class MeasuredCurves:
@@ -48,6 +49,7 @@ class MeasuredCurves:
         self._outbox = _Outbox(place, keeps_copies=program.attempt.folder is not None)
         self.samples = 0 if program.attempt.start is None else program.attempt.start.samples
         is_worker = place.rank < program.workers(place.num_workers)
+        # Workers count their steps, but those of an asynchronous algorithm with servers may never call `observe`.
         will_count = is_worker and (program.algorithm.synchronous or not program.algorithm.servers())
         self._sums: _SumsByRun | _SumsByStep
         self._sums = _SumsByRun(place, program.milestones, self._outbox, self.samples, will_count)
@@ -145,7 +147,7 @@ class _SumsByStep:
     def end_step(self, before: int, after: int) -> "_SumsByStep":
         """Move the step's values to its row, send the row if that is complete, and return these sums."""
         if self._row and self._has_point_between(self._samples, before):
-            self._send_row()  # another worker has reached an evaluation point
+            self._send_row()  # since this rank's last step, other workers' steps have completed that step's row
         self._samples = after
         if self._step:
             self._move_step_to_row()
@@ -160,7 +162,7 @@ class _SumsByStep:
 
     def list_unsent(self) -> StampedSums:
         """Return copies of the sums that have not been sent."""
-        with self._lock:  # the current step has no sample count yet, so it gets the first one after the last step
+        with self._lock:  # the current step has no sample count yet, but it will end at `_samples + 1` or later
             return [(self._samples, dict(self._row)), (self._samples + 1, dict(self._step))]
 
     def _has_point_between(self, before: int, after: int) -> bool:
@@ -234,7 +236,8 @@ class _SumsByRun:
     def _stamp_next_step(self) -> int:
         """Return a stamp for the row of the run's next step. The last stamp is reused until the run leaves its row."""
         milestones = self._milestones
-        counted = min(max(self._first_samples, self._place.peek_samples()), milestones[-1] - 1)
+        counted = min(max(self._first_samples, self._place.peek_samples()), milestones[-1] - 1)  # at most the last row
+        # The stamp is 0 before the first value. `bisect_right` gives the row of the step that follows a sample count.
         if not self._stamp or bisect_right(milestones, counted) > bisect_right(milestones, self._stamp - 1):
             self._stamp = counted + 1
         return self._stamp

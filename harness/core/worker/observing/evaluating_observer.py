@@ -39,8 +39,8 @@ class EvaluatingObserver(Observer):
     def __init__(self, place: Place, program: Program, check_model: Callable[[], None]) -> None:
         super().__init__(place, program)
         folder = program.attempt.folder
-        # A run that is asked to stop must finish an evaluation that steers it, since its checkpoint needs the result.
-        should_stop = bool if folder is None or program.steering_metrics else folder.stop_file.exists  # bool() is False
+        # A request to stop abandons an evaluation, unless its metrics steer the run: the checkpoint needs those.
+        should_stop = (lambda: False) if folder is None or program.steering_metrics else folder.stop_file.exists
         self._evaluator = WorkerEvaluator(place, program.problem, program.seed, program.pass_size, should_stop)
         self._check_model = check_model
         self._has_ended = False  # whether the last meeting of the workers, with the final model, has begun
@@ -49,7 +49,8 @@ class EvaluatingObserver(Observer):
     @override
     def finish(self) -> None:
         if self._model is not None and not self._has_ended:
-            self._meet(None if self._reported == self.samples else self._early_end, None, is_last=True)
+            milestone = None if self._reported == self.samples else self._early_end  # no model is evaluated twice
+            self._meet(milestone, probe=None, is_last=True)
 
     @override
     def finish_early(self) -> None:
@@ -79,12 +80,13 @@ class EvaluatingObserver(Observer):
             self._check_model()
         place.settle_model()
         place.barrier(place.num_workers)
+        # The stamp is an observation with the time and the counts, but with no parameters. It gets the metrics below.
         stamp = Observation(place.clock.now(), time.perf_counter(), self.samples, self.updates, torch.empty(0))
-        with place.clock.paused(), torch.no_grad(), suppress(Abandoned):
+        with place.clock.paused(), torch.no_grad(), suppress(Abandoned):  # raised if the run is asked to stop
             if place.rank == 0:
-                stamp = replace(stamp, sent_bytes=self.sent.read_bytes(None))
+                stamp = replace(stamp, sent_bytes=self.sent.read_bytes(member=None))  # the bytes of all ranks
             probe = None if probe is None else self._keep_if_needed(probe)
-            points = (probe, True), (milestone, False)
+            points = (probe, True), (milestone, False)  # pairs of an index and `is_probe`
             due_points = [(number, is_probe) for number, is_probe in points if number is not None]
             if due_points or is_last:
                 self._make_room()
@@ -115,7 +117,7 @@ class EvaluatingObserver(Observer):
         """
         needed_from = torch.tensor([self._place.probes_from], dtype=torch.float64)
         self._place.all_reduce_aside(needed_from, ReduceOp.MAX)
-        if float(needed_from) == math.inf:
+        if float(needed_from) == math.inf:  # the runner needs no further probe
             self._probes.pass_until(math.inf)
         return probe if self._probes.samples[probe] >= float(needed_from) else None
 
@@ -146,9 +148,12 @@ class EvaluatingObserver(Observer):
         """Return this worker's shards of the run's model, the buffers, and the consensus distance of any replicas."""
         algorithm = self._program.algorithm
         evaluator = self._evaluator
-        self._require_finite(vector := local_values(self._model).detach())
+        vector = local_values(self._model).detach()
+        self._require_finite(vector)
+        # A callable `_part` is the algorithm's function that splits its shard into pieces of named parameters.
         shards = self._part(vector) if callable(self._part) else evaluator.whole_shards(vector)
-        changed = changed_buffers().get(self._program.seed, {}) if self._own or self._place.rank == 0 else {}
+        gives_buffers = self._own or self._place.rank == 0  # of a model that all workers have, only rank 0 gives them
+        changed = changed_buffers().get(self._program.seed, {}) if gives_buffers else {}
         shards, consensus_metrics = evaluator.averaged(shards) if algorithm.decentralised else (shards, {})
         can_differ = algorithm.known_settings.evaluate != "outer"  # outer weights are equal on all workers
         return shards, evaluator.buffers(changed, algorithm.decentralised), consensus_metrics if can_differ else {}

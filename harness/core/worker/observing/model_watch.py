@@ -18,9 +18,9 @@ from harness.state.watched_parameters import WatchedParameters
 
 Batch = TypeVar("Batch")
 
-# The run's counter "paths" holds the number of finished workers in its low bits, and a sum of hashes in its high bits.
-_WORKERS = 2**20  # the range of the low bits
-_HASHES = 2**20  # the range of one worker's hash
+# The run's counter "paths" packs two sums into one atomic number: (sum of weighted hashes) * _WORKERS + ended workers.
+_WORKERS = 2**20  # more than any number of workers
+_HASHES = 2**20  # each worker's hash is reduced to this range
 
 
 class ModelWatch:
@@ -38,8 +38,8 @@ class ModelWatch:
         is_users = self._has_users_model()
         self._is_users_model = is_users
         self.is_on = is_users and algorithm.uses_standard_step
-        rewritten = (lambda: problem.traits.rewritten) if is_users else tuple  # `tuple()` names no parameter
-        self.parameters = WatchedParameters(algorithm.loses_writes_to, rewritten)
+        rewritten = (lambda: problem.traits.rewritten) if is_users else (lambda: ())  # frozen, yet changed in a dry run
+        self.parameters = WatchedParameters(lost=algorithm.loses_writes_to, rewritten=rewritten)
         self._modules: dict[str, nn.Module] = {}  # this rank's modules of a split model
         self._counters: Counters = {}  # the numbers in those modules that may count passes, before the first batch
         self._replica: dict[str, nn.Parameter] = {}  # the parameters that all workers should have equal
@@ -81,7 +81,7 @@ class ModelWatch:
         if self._has_finished:
             return
         self._has_finished = True
-        if self.is_on and self._program.algorithm.loses_writes_to:
+        if self.is_on and self._program.algorithm.loses_writes_to:  # a write in `forward` would reach only one copy
             with self._place.clock.paused():
                 self.parameters.check_values()
                 if self._modules:
@@ -106,9 +106,10 @@ class ModelWatch:
         """Compare the workers' paths without messages: the last to end checks that the weighted hashes sum to 0."""
         if self._weight is None:
             return
-        increment = self._weight * (self._path % _HASHES) * _WORKERS + 1
-        hashes, num_ended = divmod(self._place.add("paths", increment) + increment, _WORKERS)
-        if hashes and num_ended == self._program.workers(self._place.num_workers):
+        increment = self._weight * (self._path % _HASHES) * _WORKERS + 1  # adds this worker's hash, and counts it
+        packed = self._place.add("paths", increment) + increment  # `add` returns the value before the addition
+        hash_sum, num_ended = divmod(packed, _WORKERS)
+        if hash_sum != 0 and num_ended == self._program.workers(self._place.num_workers):
             cause = "workers have used different modules or parameters in a step, which no dry run showed"
             fix = "use one path on all ranks, or use algorithm=ddp"
             raise UserError(f"{cause}, and FSDP has mixed up their shards: {fix}")
@@ -126,10 +127,11 @@ class ModelWatch:
 
     def _begin(self) -> None:
         num_models = sum(not path for path, _ in self.parameters.modules())  # only a root module has an empty path
-        if num_models > 1 and not self._program.algorithm.uses_standard_step:  # it may update a teacher by itself
+        # An algorithm with several models and a step of its own may write to one on purpose, as to a teacher.
+        if num_models > 1 and not self._program.algorithm.uses_standard_step:
             return self.switch_off()
         self.parameters.begin()
-        is_split = len(self._program.algorithm.loses_writes_to) > 1  # both kinds: trainable and frozen parameters
+        is_split = len(self._program.algorithm.loses_writes_to) > 1  # a split model lists both "trainable" and "frozen"
         if is_split and not self._modules:
             with guard_optional_check():
                 self._counters = counters(self.parameters.modules())
@@ -152,7 +154,7 @@ class ModelWatch:
     def _warn_about_tensor_plan(self, changed_counters: Counters) -> None:
         """Warn if the model counts its steps, since it may then take a path in train mode that no check has seen."""
         for path, name in sorted(changed_counters):
-            if name != "training":
+            if name != "training":  # this is torch's flag for train mode, which counts nothing
                 counter = f"model.{path}.{name}" if path else f"model.{name}"
                 cause = f"training changes {counter}, but only the first steps were checked against the tensor_plan"
                 fix = "if the model takes another path later, compare the loss with that of algorithm=sgd"

@@ -43,7 +43,7 @@ class SentBytes:
         return self.read_worker_bytes() + server_bytes
 
     def read_worker_bytes(self) -> int:
-        """Return what this worker has sent and has requested from data servers. Rank 0 adds earlier executions."""
+        """Return what this worker has sent or requested from data servers. Rank 0 adds all bytes before a resume."""
         rank = self._place.rank
         earlier_bytes = self._earlier_bytes if rank == 0 else 0
         return earlier_bytes + self._place.read_sent_bytes([rank]) + self.read_served_bytes()
@@ -87,11 +87,12 @@ class SentNoteSender:
         """Send a note if a snapshot is due since the sample count was `before`, and find the next point."""
         is_due = False
         next_points: list[int] = []
+        # Every milestone gets a snapshot, but probes get one only from the sample count `probes_from` on.
         for points, needed_from in ((self._program.milestones, 0.0), (self._program.probes, self._place.probes_from)):
-            passed = bisect_right(points, self._samples)
-            if passed and points[passed - 1] > before and points[passed - 1] >= needed_from:
+            num_passed = bisect_right(points, self._samples)
+            if num_passed and points[num_passed - 1] > before and points[num_passed - 1] >= needed_from:
                 is_due = True
-            next_points += points[passed : passed + 1]
+            next_points += points[num_passed : num_passed + 1]  # the first point ahead, if there is one
         self._next_point = min(next_points, default=self._samples + 1)
         if is_due:
             self._send_note()
@@ -105,8 +106,8 @@ class SentNoteSender:
 def build_note_sender(place: Place, program: Program, sent: SentBytes) -> SentNoteSender | None:
     """Return the sender of a worker whose bytes are part of another rank's snapshots; None for any other rank."""
     is_worker = place.rank < program.workers(place.num_workers)
-    is_in_step = program.algorithm.synchronous and place.num_workers > 1 and is_worker
-    has_one_reporter = program.evaluates_on_workers or not program.observes_own
-    if sent.is_known and is_in_step and has_one_reporter:
+    is_in_lockstep = program.algorithm.synchronous and place.num_workers > 1 and is_worker
+    only_rank_0_reports = program.evaluates_on_workers or not program.observes_own
+    if sent.is_known and is_in_lockstep and only_rank_0_reports:
         return SentNoteSender(place, program, sent)
     return None

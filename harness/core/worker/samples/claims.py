@@ -30,11 +30,11 @@ class Claims(Dealing):
     @override
     def deal(self, num_samples: int, batch_size: int, is_due: IsDue) -> Iterator[Span]:
         share = self._shares.find_mine(num_samples)
-        extent = share.extent  # the samples that the pool deals in an epoch
+        pool_epoch_samples = share.extent  # the samples that the pool deals in an epoch
         while claim := self.claim_when_present(share, batch_size, is_due):
             self._cursor.samples += claim.size
             self._presence._begin_batch()
-            yield Span(claim.start / extent, claim.position, claim.size)
+            yield Span(claim.start / pool_epoch_samples, claim.position, claim.size)
 
     @override
     def foresee(self, num_samples: int, batch_size: int, position: int, size: int) -> Iterator[tuple[int, int]]:
@@ -58,7 +58,8 @@ class Claims(Dealing):
     def claim_when_present(self, share: Share, batch_size: int, is_due: IsDue) -> Claim | None:
         """Claim the next batch once the worker is present; return None if the interval or the budget ends first."""
         claim = None
-        while not is_due(0.0):  # an asynchronous worker's `is_due` ignores the epochs
+        while not is_due(0.0):  # the argument is the elapsed epochs, which an asynchronous worker's `is_due` ignores
+            # The wait returns False if the interval, the stretch between two checkpoints, ends during an absence.
             if self._presence._wait_for_claim(self._pool, share.budget, saves=True):
                 claim = self._pool.claim(share, batch_size, self._cursor.samples)
                 break
@@ -93,8 +94,9 @@ class ClaimsInLockstep(Dealing):
                 return
             self._presence._begin_batch()
             size = min(batch_size, (share.budget - start + batches - 1) // batches)  # the last step is rounded up
-            in_pool = start + self._shares.index % batches * size  # this worker's position, if the order is common
-            position = self._cursor.samples if share.workers == 1 else in_pool
+            in_common_order = start + (self._shares.index % batches) * size  # the step's batches lie side by side
+            has_private_order = share.workers == 1  # only this worker's batches advance such an order
+            position = self._cursor.samples if has_private_order else in_common_order
             self._cursor.samples += size
             yield Span(start / share.extent, position, size)
 

@@ -15,7 +15,6 @@ class Span(NamedTuple):
 
     Args:
         elapsed_epochs: the epochs that all workers had sampled before the batch.
-        position: the position of the batch's first sample.
     """
 
     elapsed_epochs: float

@@ -43,8 +43,8 @@ def chunk_size(budget: int, num_workers: int, first_milestone: int) -> int:
     (125, 4096, 16384)
     """
     worker_samples = budget // num_workers
-    # Aim at 32 chunks for each worker, between the two constants, but leave at least 8.
-    return max(1, min(max(CHUNK, min(MAX_CHUNK, worker_samples // 32)), worker_samples // 8, first_milestone))
+    preferred = max(CHUNK, min(MAX_CHUNK, worker_samples // 32))  # 32 chunks for each worker, within the two constants
+    return max(1, min(preferred, worker_samples // 8, first_milestone))  # each worker gets at least 8 chunks
 
 
 class EpochSpan(NamedTuple):
@@ -52,7 +52,6 @@ class EpochSpan(NamedTuple):
 
     Args:
         offset: the samples of the epoch that all workers had claimed before the batch.
-        position: the position of the batch's first sample.
     """
 
     offset: int
@@ -105,7 +104,7 @@ class IndexSampler:
         """Return the positions of the worker and its pool in the sample order, at the end of an interval of `State`."""
         rest = self._by_epoch.rest
         return {
-            "cut": self._cursor.samples or self._cursor.last_round_end,  # finished rounds leave `samples` at 0
+            "cut": self._cursor.samples or self._cursor.last_round_end,  # where dealing resumes; see `Cursor`
             "claim_left": None if rest is None else tuple(rest),  # the part of a claim beyond the end of an epoch
             "epoch": self._by_epoch.epoch,
             "dealt": self._pool.count_dealt(),  # the samples that the pool has handed out
@@ -131,6 +130,7 @@ class IndexSampler:
         """Return the index of each worker's pool; None if the workers of a pool have different orders of samples."""
         shares = self.shares.list_all(self._program.problem.num_samples)
         pools = [share.pool for share in shares]
+        # `share.workers` is the number of workers that use a share's order. It must be that of the whole pool.
         have_common_orders = all(share.workers == pools.count(share.pool) for share in shares)
         return pools if have_common_orders else None
 
@@ -139,11 +139,7 @@ class IndexSampler:
         return self._orders.find_order(num_samples)
 
     def positions(self, num_samples: int, batch_size: int, is_due: IsDue) -> Iterator[Span]:
-        """Yield each batch of this worker.
-
-        Args:
-            is_due: stops the iteration when a checkpoint is due. The next call continues from there.
-        """
+        """Yield each batch of this worker, until `is_due` asks for a checkpoint. The next call continues from there."""
         return self._dealing.deal(num_samples, batch_size, is_due)
 
     def following(self, num_samples: int, batch_size: int, position: int, size: int) -> Iterator[tuple[int, int]]:
@@ -176,10 +172,9 @@ class IndexSampler:
         """Raise a UserError if the data policy moves rows in memory."""
         policy = self.shares.policy
         if policy.moves_rows:
-            raise UserError(
-                f"data={policy} stores rows in a new place, and this algorithm only asks for sample indices "
-                "(worker.batches), not for rows (worker.kernels.batches): use data=partitioned and data.order=index"
-            )
+            asks = "only asks for sample indices (worker.batches), not for rows (worker.kernels.batches)"
+            fix = "use data=partitioned and data.order=index"
+            raise UserError(f"data={policy} stores rows in a new place, and this algorithm {asks}: {fix}")
 
     def check_at_hand(self) -> None:
         """Raise a UserError if the data policy has data servers, so that the rows are not at hand."""
@@ -203,17 +198,15 @@ class IndexSampler:
         """
         policy = self.shares.policy
         if policy.moves_rows and kernel.row_data is None:
-            raise UserError(
-                f"data={policy} stores rows in a new place, and the kernel {kernel.name} has no rows that "
-                "can be copied (Kernel.row_data): use data=partitioned and data.order=index"
-            )
+            cause = f"data={policy} stores rows in a new place, and the kernel {kernel.name} has no rows"
+            raise UserError(f"{cause} that can be copied (Kernel.row_data): use data=partitioned and data.order=index")
         share = self.shares.find_mine(num_samples)
         by_node = self.shares.group_by_node(num_samples)
         if policy.order == "permuted":
             draw_order = partial(self._orders.draw_order, share, epochs=self.shares.count_epochs(num_samples))
             return PermutedRows(self._place, kernel, by_node, share, draw_order)
         placed = self._place.rows("rows", kernel, by_node, share, sequential=policy.order == "storage")
-        # The usual order counts from row 0. A share that begins later among the kernel's rows needs shifted indices.
+        # `self.order` counts from row 0. If the share begins later, at row `placed.first`, its indices must be shifted.
         order = self._orders.draw_order(share, placed) if placed.first else self.order(num_samples)
         return StoredRows(placed.kernel, order, share.rows)
 

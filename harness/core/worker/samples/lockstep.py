@@ -16,7 +16,6 @@ class Lockstep:
     """Workers that step together. The first worker claims the samples for all, and sends their position.
 
     Args:
-        ranks: the ranks of the workers.
         batches: the number of different batches in one step of these workers.
     """
 
@@ -36,6 +35,6 @@ class Lockstep:
         """Return the position that the first worker has sent, or None if there is no further step."""
         message = torch.empty(1, dtype=torch.int64, device=self.device)
         dist.recv(message, self.ranks[0], tag=TAG)
-        header = announced(message)  # only a message without values has one
+        header = announced(message)  # a fake tensor holds no data, so `send` attaches the value; otherwise it is empty
         start = int(header[0] if header else message)
         return None if start < 0 else start

@@ -32,9 +32,9 @@ class Orders:
         return self._drawn[num_samples]
 
     def draw_order(self, share: Share, placed: Rows | None = None, epochs: int | None = None) -> Order:
-        """Return the order in which a share's rows are visited: as indices of `placed`'s kernel, or else from 0.
+        """Return the order in which a share's rows are visited. It covers `epochs`, or all that the worker can need.
 
-        The order covers `epochs` epochs, or else the most samples that the worker can need.
+        `placed` says where the rows lie among a native kernel's, whose indices are then used. Else they count from 0.
         """
         if epochs is None:
             length, likely_length = self._estimate_lengths(share)
@@ -43,7 +43,7 @@ class Orders:
         draw = partial(self._draw_rows, share, placed)
         block = self._choose_block(share, length)
         place = self._place
-        # Real workers get their clock only after they are built.
+        # The lambda looks the clock up late, since real workers get theirs only after they are built.
         return Order(draw, share.rows, length, likely_length, block, place.device, lambda: place.clock.paused())
 
     def _estimate_lengths(self, share: Share) -> tuple[int, int]:
@@ -53,9 +53,9 @@ class Orders:
         """
         program = self._program
         num_workers = self._shares.num_workers
-        # The budget is rounded up to a multiple of the number of workers. `share.workers` of them use this order.
-        equal_part = (program.budget_samples + num_workers - 1) // num_workers * share.workers + num_workers
-        most = equal_part if program.algorithm.synchronous else share.budget + num_workers
+        per_worker = (program.budget_samples + num_workers - 1) // num_workers  # rounded up
+        equal_part = per_worker * share.workers + num_workers  # for all workers that use this order, plus a margin
+        most = equal_part if program.algorithm.synchronous else share.budget + num_workers  # one worker may claim all
         likely = most if share.workers > 1 else equal_part
         if program.ending is not None:
             likely = min(likely, LIKELY)
@@ -63,7 +63,7 @@ class Orders:
 
     def _choose_block(self, share: Share, length: int) -> int:
         """Return how many of an order's `length` positions are drawn at a time."""
-        return BLOCK * share.workers // self._shares.num_workers  # all orders of the run divide `BLOCK` among them
+        return BLOCK * share.workers // self._shares.num_workers  # the blocks of all orders add up to `BLOCK`
 
     def _draw_rows(self, share: Share, placed: Rows | None, epoch: int, length: int) -> torch.Tensor:
         visits = self._shares.policy.sequence(share, length, self._program.seed, epoch)

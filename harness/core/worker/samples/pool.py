@@ -41,6 +41,7 @@ class Pool:
         self._program = program
         self._shares = shares
         self._num_samples = program.problem.num_samples
+        # The start of each claim depends on timing. So it is recorded, and a replayed run takes the recorded starts.
         self._starts = Decisions("claims", "claims a batch", place.rank, place.interleaving, program.replay)
 
     def claim(self, share: Share, batch_size: int, claimed_samples: int) -> Claim | None:
@@ -54,9 +55,10 @@ class Pool:
         start = self._starts.take()  # None unless the run is replayed
         if isinstance(batch_size, ChunkSize):  # a native kernel's chunks depend on the progress of the run
             dealt = self._place.add(self._counter, 0) if start is None else start  # adding 0 reads the counter
-            batch_size = batch_size.after(dealt * self._num_samples // share.extent)  # scaled from this pool to all
+            dealt_by_all_pools = dealt * self._num_samples // share.extent  # this pool has `extent` of the samples
+            batch_size = batch_size.after(dealt_by_all_pools)
         if start is None:
-            start = self._place.add(self._counter, batch_size)
+            start = self._place.add(self._counter, batch_size)  # an atomic addition, which returns the old value
         if start >= share.budget:
             return None
         self._starts.note(start)

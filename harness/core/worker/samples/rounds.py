@@ -34,7 +34,7 @@ class Rounds(Dealing):
         share = self._shares.find_mine(num_samples)
         cursor = self._cursor
         start = cursor.samples
-        cursor.samples = 0  # a second loop over the batches begins again with the first
+        cursor.samples = 0  # unless a checkpoint stops this loop, the next call of `deal` begins with the first batch
         while start < self._budget:
             elapsed_epochs = start / num_samples
             if is_due(elapsed_epochs):
@@ -68,4 +68,5 @@ class Rounds(Dealing):
     def _find_batch(self, share: Share, start: int, batch_size: int) -> tuple[int, int]:
         """Return the position and the size of this worker's batch in the round that begins after `start` samples."""
         size = min(batch_size, (self._budget - start + self._num_workers - 1) // self._num_workers)  # rounded up
+        # `share.workers` workers take their batches side by side from this order, and this one is number `share.index`.
         return start // self._num_workers * share.workers + share.index * size, size

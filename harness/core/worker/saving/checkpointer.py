@@ -43,7 +43,8 @@ class StopRequest:
         """Return whether the run is to stop. The answer is up to `POLL_S` old."""
         if time.perf_counter() >= self._next_poll_host_s:
             self._next_poll_host_s = time.perf_counter() + POLL_S
-            self._is_made = self._place.add("stops", self._folder.stop_file.exists()) > 0  # has any rank seen it?
+            sightings = 1 if self._folder.stop_file.exists() else 0
+            self._is_made = self._place.add("stops", sightings) > 0  # `add` returns all ranks' earlier sightings
         return self._is_made
 
 
@@ -66,7 +67,7 @@ class Checkpointer:
         self._num_ranks = place.num_workers - program.data.servers()  # data servers take no part in checkpoints
         self.stop_request = StopRequest(place, folder)
 
-        self.due = Due(0.0, 0.0, 0)
+        self.due = Due(epochs=0.0, time_s=0.0, saved_samples=0)
         self._number = self._attempt.start.number if self._attempt.start else 0
         self._load_s = 0.0
         self._save_s = 0.0
@@ -109,9 +110,9 @@ class Checkpointer:
         """
         place = self._place
         begin_s = place.clock.now()
-        samples = place.add("samples", 0)
+        samples = place.add("samples", 0)  # adding 0 reads a counter of the run
         updates = place.add("updates", 0)
-        if not self._program.count_samples_left(samples, updates) and not is_last:
+        if not self._program.count_samples_left(samples, updates) and not is_last:  # the final checkpoint will follow
             self._wait_for_all()
             return
         self._number += 1
@@ -133,7 +134,8 @@ class Checkpointer:
         # Add this execution's times to those before it. What was neither loading nor saving counts as productive.
         before = self._attempt.before(getattr(self._place.clock, "start_s", None))  # only a wall clock has `start_s`
         self._save_s += now_s - begin_s
-        spent = before.plus(restart_s=self._load_s, save_s=self._save_s).until(before.total_s + now_s, "productive_s")
+        spent = before.plus(restart_s=self._load_s, save_s=self._save_s)
+        spent = spent.until(before.total_s + now_s, part="productive_s")
         description |= {"is_last": is_last, "follows_last_step": follows_last_step}
         with self._tracked.uncharged():
             self._place.write_rows()
@@ -149,6 +151,7 @@ class Checkpointer:
         due_epochs = math.inf
         if every_epochs is not None:
             epochs = epochs or samples / self._program.problem.num_samples  # only workers in lockstep pass their epochs
-            due_epochs = (math.floor(epochs / every_epochs + 1e-9) + 1 - 1e-9) * every_epochs
+            periods_passed = math.floor(epochs / every_epochs + 1e-9)
+            due_epochs = (periods_passed + 1 - 1e-9) * every_epochs  # the next multiple of `every_epochs`
         due_s = self._place.clock.now() + (self._settings.every_s or math.inf) * (1 - 1e-9)
         self.due = Due(due_epochs, due_s, samples)

@@ -31,7 +31,7 @@ class Counting:
         self._attempt = program.attempt
         self._served_bytes = served_bytes
         self._list_curves = list_curves
-        self._repeated = Counter[str]()  # the bytes that an earlier execution has counted too
+        self._repeated = Counter[str]()  # the bytes of work that a resume repeats, which were counted the first time
 
     def resume(self) -> None:
         """Exclude the bytes that a resumed rank sent during setup, since the first execution has counted them."""
@@ -53,17 +53,19 @@ class Counting:
         sent = self._read_sent_bytes()
         sent[SENT] += self._served_bytes()
         sent.subtract(self._repeated)
-        claims = place.interleaving.num_claims
-        measures = earlier.new_of(place.measures)
-        counts = Counts.of_rank(place.rank, place.totals() | sent, claims, measures)
+        measures = earlier.new_of(place.measures)  # without one-time measures, such as memory, that `earlier` has
+        counts = Counts.of_rank(place.rank, place.totals() | sent, place.interleaving.num_claims, measures)
         counts += Counts(curves=self._list_curves())
-        (counts if place.rank else earlier + counts).write(folder, place.rank)  # only rank 0 carries them on
+        if place.rank == 0:  # the ranks' files are added up, so only one may hold the earlier counts
+            counts = earlier + counts
+        counts.write(folder, place.rank)
 
     def _read_sent_bytes(self) -> Counter[str]:
         totals = self._place.totals()
         return Counter({key: totals.get(key, 0) for key in (SENT, THROUGH_HOST)})
 
     def _leave_out(self, sent: Counter[str]) -> None:
+        """Take bytes out of this rank's running count, and report all such bytes so far under `goodput/repeated_`."""
         self._repeated += sent
         self._place.leave_out_bytes(sent[SENT])
         for key, size_bytes in self._repeated.items():

@@ -8,11 +8,7 @@ from harness.environment.torch_private import _disable_current_modes
 
 
 class FileTime:
-    """Charges one rank for reading and writing checkpoints.
-
-    Args:
-        bytes_per_s: the speed of a simulated rank's storage.
-    """
+    """Charges one rank for reading and writing checkpoints. A simulated rank's storage has the speed `bytes_per_s`."""
 
     def __init__(self, place: Place, bytes_per_s: float) -> None:
         self._place = place
