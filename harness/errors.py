@@ -170,9 +170,6 @@ def require(condition: bool, field: str, rule: str, value: object) -> None:
     Traceback (most recent call last):
     ...
     harness.errors.UserError: algorithm.batch_size must be >= 1, got 0
-
-    Raises:
-        UserError: if `condition` is false.
     """
     if not condition:
         raise UserError(f"{field} {rule}, got {'null' if value is None else repr(value)}", field)

@@ -169,9 +169,6 @@ def check(value: Any, hint: Any, field: str, words: str = "must be {}") -> None:
 
     Args:
         words: the template of the error message, with {} for the rule.
-
-    Raises:
-        UserError: naming the field, the rule and the value.
     """
     kind = get_origin(hint)
     parts = get_args(hint)

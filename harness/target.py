@@ -40,7 +40,7 @@ CROSSING_KEYS += ("target/uncertainty_frac", "stat/epochs_to_target", "stat/step
 KEYS: tuple[str, ...] = ("target/value", "target/metric", "target/mode", "target/reached", "target/lost")
 KEYS += ("target/advice", *CROSSING_KEYS)
 
-_RISING = re.compile(
+_RISING = re.compile(  # a name with one of these words, or ending like "top5", but without "loss" or "error"
     r"(?!.*(loss|error)).*(^|[/_])"
     r"((acc|accuracy|auc|auroc|bleu|f1|m?iou|mcc|precision|recall|r2|reward)(_|$)|(?<!err_)top_?\d+$)"
 )
@@ -127,6 +127,7 @@ class Target(Component):
         goal = {"target/value": self.level, "target/metric": self.metric, "target/mode": "max" if self.rises else "min"}
         curve = self._join(rows, probes)
         crossing = self._find_crossing(curve)
+        # A target that the initial model meets (position 0) stays reached even if the run collapses.
         if crossing is None or (crossing.position > 0 and self.has_collapsed(in_order(rows, probes))):
             has_touched = any(self.gap(row) <= 0 for row in curve)
             return goal | {"target/reached": False} | ({"target/lost": True} if has_touched else {})
@@ -147,21 +148,24 @@ class Target(Component):
 
     def _interpolate(self, curve: Sequence[_Row], crossing: Crossing, has_probes: bool) -> dict[str, Any]:
         """Return the time, epochs, steps and bytes at a crossing. A target met by the initial model has no rate."""
-        number = math.ceil(crossing.position)
-        after = curve[number]
-        before = curve[max(0, number - 1)]
+        after_index = math.ceil(crossing.position)
+        after = curve[after_index]
+        before = curve[max(0, after_index - 1)]
         is_one_update = after.get("progress/update", math.inf) - before.get("progress/update", 0) <= 1
-        # With minibatches (fewer updates than samples), the first probe follows one step, whatever a server counts.
-        is_one_update |= has_probes and number == 1 and after["progress/update"] < after["progress/sample"]
-        fraction = crossing.position - (number - 1)
+        # With minibatches (fewer updates than samples), the first probe comes after one step. So it is treated as one
+        # update, even if a server has counted more.
+        is_one_update |= has_probes and after_index == 1 and after["progress/update"] < after["progress/sample"]
+        fraction = crossing.position - (after_index - 1)
         if is_one_update and self.gap(before) == self.gap(curve[0]):
-            fraction = 1.0  # nobody has a better model before the end of the first update that changes it
+            # The first update that changes the model has met the target. No model exists part of the way through it.
+            fraction = 1.0
         at = {axis: before.get(axis, 0) + fraction * (after.get(axis, 0) - before.get(axis, 0)) for axis in _AXES}
         entries = {"stat/epochs_to_target": at["progress/epoch"], "stat/steps_to_target": at["progress/update"]}
         entries[DECIDED] = crossing.is_decided
         if "progress/sent_bytes" in after:
             entries["target/sent_bytes"] = at["progress/sent_bytes"]
-        # Add the time to average the replicas. If they are equal in `after`, `at` has `fraction` of that time already.
+        # A row's model may be an average that the workers have yet to form, so add the time for that. If `after` needs
+        # none, they have averaged since `before`, and the interpolated time already includes `fraction` of it.
         if exchange_s := after.get(EXCHANGE, (1 - fraction) * before.get(EXCHANGE, 0.0)):
             entries["target/exchange_s"] = exchange_s
         time_s = entries["target/time_s"] = at["time/run_s"] + exchange_s
@@ -177,7 +181,8 @@ class Target(Component):
         assert self.level is not None
         distance = CLEAR_DEVIATIONS * crossing.deviation
         while 0 < distance < self.gap(curve[0]):
-            decimals = -math.floor(math.log10(distance))  # round to the first significant digit of the distance
+            # Make the level easier by `distance`, and round it further that way, at the first digit of `distance`.
+            decimals = -math.floor(math.log10(distance))
             units = (self.level - distance if self.rises else self.level + distance) * 10**decimals
             level = round((math.floor(units) if self.rises else math.ceil(units)) / 10**decimals, decimals)
             easier = replace(self, value=level)._find_crossing(curve)
@@ -204,9 +209,10 @@ class Target(Component):
     def has_collapsed(self, evaluations: Sequence[_Row]) -> bool:
         """Return whether a run has blown up, or its last evaluations are far from the target."""
         curve = [row for row in evaluations if self.metric in row]
+        # The last evaluations are those after which the samples have grown by at most the factor `DECIDING_GROWTH`.
         last = [row for row in curve if DECIDING_GROWTH * row["progress/sample"] >= curve[-1]["progress/sample"]]
         is_far = median_low(map(self.gap, last)) > COLLAPSED * self.gap(curve[0])
-        return is_far or (self.metric == LOSS and has_blown_up({}, curve))
+        return is_far or (self.metric == LOSS and has_blown_up(summary={}, rows=curve))
 
 
 def in_order(rows: Sequence[_AnyRow], probes: Sequence[_AnyRow]) -> list[_AnyRow]:

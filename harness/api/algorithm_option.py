@@ -1,4 +1,4 @@
-"""Turns an algorithm that is a Python object into an option of the group `algorithm`.
+"""Turns an algorithm that is a Python object into an option (a YAML file) of Hydra's config group `algorithm`.
 
 The option gets a folder for --config-dir, like one that a user writes. It has a YAML file, and a module that loads the
 classes which only a notebook or a script defines. The folder is named by its content, so an edit makes a new one.
@@ -25,7 +25,7 @@ from harness.settings.build import build, setting_names
 from harness.settings.folders import CONF
 from harness.settings.options import plain
 
-# These are the group and the plainest option of each kind of part, by the name of its base class.
+# A part is a component of an algorithm. For each base class of parts, these are its config group and plainest option.
 PARTS = {
     "Optimizer": ("optimizer", "sgd"),
     "Schedule": ("schedule", "constant"),
@@ -84,7 +84,7 @@ def write_option(algorithm: Any, objects_dir: Path, config_dir: str | Path | Non
     try:
         (folder / "algorithm").mkdir(parents=True, exist_ok=True)
         for name, text in files.items():
-            if not (folder / name).exists():  # a new time stamp would make the baseline run again
+            if not (folder / name).exists():  # a rewritten file would look edited, and the baseline would be run again
                 unfinished = folder / f".{os.getpid()}.{id(text)}"
                 unfinished.write_text(text, "utf-8")
                 unfinished.replace(folder / name)
@@ -147,13 +147,17 @@ def _describe_option(algorithm: Any, classes: _Classes) -> dict[str, Any]:
     settings = {"_target_": classes.add(cls)}
     for key, name in setting_names(cls).items():
         default = _get_default(by_name[name])
-        value = default if algorithm is cls else getattr(algorithm, name)
+        value = default if algorithm is cls else getattr(algorithm, name)  # `algorithm` is a class or an instance
         described = _describe_value(value, classes, f"algorithm.{key}") if value is not MISSING else MISSING
         group, option = _find_group(cls, name, usual_option)
-        if group and (value is MISSING or value == default):  # "algorithm/optimizer=adam" can then replace the part
+        if group and (value is MISSING or value == default):
+            # An unchanged part goes into the defaults list, so that "algorithm/optimizer=adam" can replace it.
+            # If the option would build another part, the entry is None, and the class's own default applies.
             groups.append({group: option if value is MISSING or _is_option(value, group, option) else None})
+        elif value is MISSING:
+            settings[key] = usual_option.get(key, "???")  # Hydra's mark for a value that the user must set
         else:
-            settings[key] = usual_option.get(key, "???") if value is MISSING else described  # ???: the user must set it
+            settings[key] = described
     return {"defaults": [*groups, "_self_"], **settings}
 
 
@@ -178,7 +182,7 @@ def _find_group(cls: type, name: str, usual_option: dict[str, Any]) -> tuple[str
     for entry in usual_option.get("defaults", []):
         if isinstance(entry, dict):
             ((key, option),) = entry.items()
-            if key.rpartition("@")[2] == name:
+            if key.rpartition("@")[2] == name:  # a key is "group@field", or only "group" if the field has that name
                 return key, option
     group, option = PARTS.get(getattr(hint, "__name__", ""), ("", ""))
     return (group if group in ("", name) else f"{group}@{name}"), option

@@ -1,8 +1,8 @@
-"""The set of cores that hold each cache line, in compiled code.
+"""The sharers of each cache line, which are the cores that hold a copy of it, as a bit set in compiled code.
 
-Up to 64 cores without complexes are the bits of the word `sharers` in a line's record, and `wide` is None. On other
-machines `wide` has several words for each line, shape (lines, words). It is an argument of its own, so that numba
-compiles only the branch that a machine needs, and small machines pay nothing for large ones.
+On a machine with up to 64 cores and no core complexes, the set is the word `lines.state[line].sharers`, and `wide` is
+None. On other machines it is `wide[line]`, and `wide` has the shape (lines, words). It is an argument of its own, so
+that numba compiles only the branch that a machine needs, and small machines pay nothing for large ones.
 """
 
 import numpy as np
@@ -25,8 +25,9 @@ def _find_word(core):
 
 @inlined
 def _find_lowest_core(bits):
-    lowest = bits & ~(bits - np.uint64(1))
-    return (np.float64(lowest).view(np.int64) >> 52) - 1023  # the exponent of this power of two
+    """Return the position of the lowest set bit in a word."""
+    lowest = bits & ~(bits - np.uint64(1))  # only that bit, so a power of two
+    return (np.float64(lowest).view(np.int64) >> 52) - 1023  # its exponent as a float64: 52 fraction bits, bias 1023
 
 
 @inlined
@@ -59,7 +60,8 @@ def holds_line_alone(lines, wide, line, core):
     """Return whether a core has the only copy of a line."""
     if wide is None:
         return lines.state[line].sharers == _find_bit(core)
-    is_core = core < len(lines.cached)  # callers without branches also ask for an owner that is a memory
+    # Callers also pass a line's owner as `core`. That may be a socket's memory, which is numbered after the cores.
+    is_core = core < len(lines.cached)
     return is_core and holds_line(lines, wide, line, core) and not has_other_sharers(lines, wide, line, core)
 
 
@@ -92,7 +94,7 @@ def drop_other_copies(lines, wide, line, core):
         others = lines.state[line].sharers & ~_find_bit(core)
         while others:
             drop(lines.cached, _find_lowest_core(others), lines.set_of[line], line)
-            others &= others - np.uint64(1)
+            others &= others - np.uint64(1)  # clears the lowest set bit
         return
     for word in range(wide.shape[1]):
         others = _mask_others(wide, line, word, core)
@@ -106,9 +108,9 @@ def time_claim_s(lines, wide, line, core):
     """Return the seconds in which a core invalidates the farthest other copy of a line; 0 if there is none."""
     if wide is None:
         others = lines.state[line].sharers & ~_find_bit(core)
-        near_s = lines.claim_s[0]  # both are looked up, so that the choice needs no branch
-        far_s = lines.claim_s[1]
-        claim_s = far_s if others & lines.remote[core] else near_s
+        same_socket_s = lines.claim_s[0]  # both are looked up, so that the choice needs no branch
+        cross_socket_s = lines.claim_s[1]
+        claim_s = cross_socket_s if others & lines.remote[core] else same_socket_s  # `remote`: cores of other sockets
         return claim_s if others else 0.0
     claim_s = 0.0
     for word in range(wide.shape[1]):

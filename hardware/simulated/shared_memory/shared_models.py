@@ -305,9 +305,8 @@ class SharedModels:
         in_line = self._memory.line_bytes // access.words.itemsize  # the number of locks in a cache line
         if words.numel():
             if not self.holds(words):
-                raise UserError(
-                    "worker.kernels.run must be given locks from worker.memory.shared, where memory is simulated"
-                )
+                rule = "must be given locks from worker.memory.shared, where memory is simulated"
+                raise UserError(f"worker.kernels.run {rule}")
             first_line = self._models[words.data_ptr()].first_line + COORDINATES // in_line
         state = np.zeros(1, memory_locks.LOCK)
         state["last"] = memory_records.NOBODY
@@ -376,16 +375,8 @@ class SharedModels:
         *native, costs = self._setup.native
         cached = self._setup.kernel.is_cached
         advance: Any = memory_loop.advance if cached else memory_loop.advance_uncached
-        rank = advance(
-            env.now,
-            self._engine.next_s(),
-            self._workers,
-            self._samples,
-            self._lines.native,
-            *native,
-            self._ledger,
-            costs,
-        )
+        until_s = self._engine.next_s()  # the next event of the rest of the simulation
+        rank = advance(env.now, until_s, self._workers, self._samples, self._lines.native, *native, self._ledger, costs)
         self._engine.events += 3 * (int(tally["updates"]) - updates_before)  # each update reads, writes and stores
         if rank != memory_records.NOBODY:
             finish_s = float(self._workers["finish_s"][rank])

@@ -1,4 +1,7 @@
-"""Plays a tape on a simulated machine. Each rank is an ordinary `Worker`, whose track takes the algorithm's place."""
+"""Plays a tape on a simulated machine. Each rank is an ordinary `Worker`, which runs no algorithm.
+
+It repeats the requests (calls to the simulator) that the rank made in the recorded run. These are the rank's *track*.
+"""
 
 import struct
 from collections import Counter, deque
@@ -21,7 +24,7 @@ from hardware.simulated.tapes.tape import KEPT_MARKS, Handle, Request, Shape, Ta
 from harness.core.program.program import Program
 from harness.core.worker import Worker
 
-# The snapshots of a play have times and counts, and this shard in place of a model.
+# A play has no model. Its snapshots only need times and counts, so `observe` gets this dummy parameter and its index.
 _PARAMETERS = torch.zeros(1)
 _INDICES = torch.zeros(1, dtype=torch.int64)
 
@@ -34,6 +37,7 @@ class Player(Follower):
 
     @override
     def begin(self, simulation: Simulation) -> None:
+        # A play runs no operators, so it takes the counts of operators without a price from the recording.
         simulation.machine.repeats._unpriced.append(self._tape.unpriced)
 
     @override
@@ -63,9 +67,9 @@ class RankPlayer:
         self._part: Part | None = None  # the result of the last `meet` or `post`, which `start` takes
 
     def make_request(self, request: Request) -> object:
-        """Make a request, and return its answer."""
+        """Make a request, and return its answer. A new mark, channel or stream is stored for later requests instead."""
         target = self if request.target is None else self._decode(request.target)
-        self._activity.uncharged = request.uncharged
+        self._activity.uncharged = request.uncharged  # above 0 if the rank made the request off the clock
         result = getattr(target, request.method)(*map(self._decode, request.arguments), **dict(request.options))
         self._activity.uncharged = 0
         if isinstance(result, Signal):
@@ -79,15 +83,15 @@ class RankPlayer:
     def compute(self, charges: bytes) -> None:
         """Charge operators one by one, so that each gets its own jitter and the sums round as in a true run."""
         charge = self._place.timelines.charge
-        for launch_s, run_s in struct.iter_unpack("dd", charges):
+        for launch_s, run_s in struct.iter_unpack("dd", charges):  # two doubles for each operator
             charge(launch_s, run_s)
 
     def pay(self) -> None:
-        """Pay a deferred charge."""
+        """Pay a deferred charge, which reading the rank's clock does as a side effect."""
         self._activity.now()
 
     def meet(self, channel: Channel, rank: int, described: tuple, *rest: Any) -> None:
-        """Call the next collective of a group."""
+        """Call the next collective of a group. `described` holds the fields of its `Call`, and `rest` is passed on."""
         operation, shapes, input_bytes, gives, targets = described
         inputs = [_make_tensor(Shape(torch.uint8, (size_bytes,))) for size_bytes in input_bytes]
         call = values.Call(operation, list(map(_make_tensor, shapes)), inputs, gives=gives, targets=targets)
@@ -97,15 +101,17 @@ class RankPlayer:
     def post(
         self, channel: Channel, sends: bool, rank: int, peer: int | None, tag: int, shape: Shape, *rest: Any
     ) -> None:
-        """Post a send or a receive."""
+        """Post a send or a receive. `rest` are the last arguments of `Channel.post`, from the route on."""
         self._part = channel.post(sends, rank, peer, tag, _make_tensor(shape), *rest).part
 
     def start(self, method: str, *rest: Any) -> None:
-        """Pass the last collective or message to the device's method `work` or `host_work`."""
-        self._works.append(getattr(self._place.timelines, method)(self._part, (), None, *rest))
+        """Start the last collective or message by the device's `work` or `host_work`. `rest` begins with a timeout."""
+        tensors = ()
+        source = None  # this and `tensors` only serve the results of the work, which a play never reads
+        self._works.append(getattr(self._place.timelines, method)(self._part, tensors, source, *rest))
 
     def wait(self, position: int, timeout_s: float) -> int | None:
-        """Wait for one of the latest exchanges, and return its sender if any rank could have been that."""
+        """Wait for an exchange (-1 is the latest). Return its sender if it is a receive from any rank, else None."""
         work: Any = self._works[position]
         work._block(timeout_s)
         return get_sender(work._part)
@@ -131,6 +137,7 @@ class RankPlayer:
         return is_last, state.has_ended
 
     def _decode(self, value: Any) -> Any:
+        """Return the object of this simulation that a `Handle` stands for, and any other value as it is."""
         if type(value) is not Handle:
             return value
         return self._marks[value.position] if value.position < 0 else self._objects[value.position]

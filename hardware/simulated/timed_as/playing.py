@@ -57,11 +57,12 @@ class Player(Follower):
         return watched_by(None if self._profile.has_whole_steps else partial(self._replay_work, place))
 
     def _find_large_size(self, kind: str, ranks: Sequence[int], size: Size) -> Size:
+        """Return the size with which a collective or message is timed. With `FREE` it only synchronizes its ranks."""
         activity = self._machine.engine.current
-        if activity.uncharged or self._profile.has_whole_steps:
+        if activity.uncharged or self._profile.has_whole_steps:  # the recorded cost of a step includes its messages
             return FREE
-        site, is_further = self._sites[activity.rank].now(kind)
-        if is_further:  # the first call has been charged for all buckets of this average
+        site, is_later_bucket = self._sites[activity.rank].now(kind)
+        if is_later_bucket:  # an average's first bucket has been charged for all its buckets
             return FREE
         self._calls[activity.rank][site] += 1
         payload_bytes, sent_bytes = self._sizes[activity.rank].of(site, size)
@@ -75,27 +76,31 @@ class Player(Follower):
 
     def _list_sizes_from_checkpoint(self, rank: RankProfile) -> Mapping[Site, Sequence[Size]]:
         """Return the recorded sizes, starting at the step of the period at which a resumed run continues."""
-        period = int(self._profile.metrics.get("predicted/period", 1))
-        if not (steps_done := (self.steps_before or 0) % period):
+        period = int(self._profile.metrics.get("predicted/period", 1))  # the steps after which communication repeats
+        steps_done = (self.steps_before or 0) % period
+        if steps_done == 0:
             return rank.sizes
         resumed_sizes = {}
         for site, sizes in rank.sizes.items():
             calls = list(zip(rank.steps[site], sizes, strict=True))
-            # The calls before the first step (step 0) and the rest of the current period precede the recorded steps.
+            # A resumed run repeats its set-up (step 0), finishes the interrupted period, and then runs whole periods.
             first_sizes = [size for step, size in calls if step == 0 or steps_done < step <= period]
             resumed_sizes[site] = first_sizes + [size for step, size in calls if step != 0]
         return resumed_sizes
 
     def _check_calls(self, rank: int) -> None:
-        """Refuse a step whose number of calls matches no step of the large model: its sizes cannot be matched."""
+        """Refuse a call site whose number of calls in the last step occurs in no step of the large model.
+
+        Sizes are matched by the order of the calls. Each site is checked once, and only in a synchronous run.
+        """
         calls = self._calls[rank]
         steps = self._profile.ranks[rank].steps
         unchecked = set() if self.steps_before is None else calls.keys() & (steps.keys() - self._checked[rank])
         for site in unchecked:
             self._checked[rank].add(site)
-            large_counts = Counter(steps[site]).values()
+            large_counts = Counter(steps[site]).values()  # the large model's number of calls in each step
             if calls[site] not in large_counts:
-                name = getattr(site[0], "co_qualname", "")
+                name = getattr(site[0], "co_qualname", "")  # a site begins with the code of the calling function
                 counts = f"{calls[site]} times in a step, and {max(large_counts)} times with the large model"
                 reason = f"{name} communicates {counts}"
                 raise UserError(f"timed_as cannot match the sizes of messages, since {reason}: send one flat vector")
@@ -103,15 +108,18 @@ class Player(Follower):
 
     @contextmanager
     def _replay_work(self, place: SimulatedPlace, name: str) -> Iterator[object]:
-        """Run the marked work `name` off the clock, and charge its recorded pieces, with its sends between them."""
+        """Run a function that `inner_work` marks off the clock, and charge the large model's time for it.
+
+        Its sends divide that time into pieces. So each send is postponed until the piece before it has been charged.
+        """
         costs = self._profile.ranks[place.rank].costs
         if name not in costs:
             yield None
             return
         self._spend_on_batch(place, name, costs[name])
-        sends: dict[str, Callable[[], None]] = {}  # the calls of `call_outside`, which wait for their time
+        sends: dict[str, Callable[[], None]] = {}  # the postponed sends, by name
         with self._machine.engine.uncharged(), _disable_current_modes():
-            yield sends.__setitem__  # serves as `call_outside(name, send)`
+            yield sends.__setitem__  # the function's `call_outside(name, send)` calls this, and so only stores `send`
         for piece, cost in costs.items():
             if piece.startswith(name + AFTER):
                 sends[piece.removeprefix(name + AFTER)]()
@@ -134,7 +142,7 @@ class Player(Follower):
         compute_s = alone_s + pace.stretch(cost.overlapped_s, begin_s + alone_s, self._kernels)
         rest_s = cost.total_s - cost.alone_s  # the time in which the device communicates or waits
         communicating_s = cost.overlapped_s + cost.exposed_s
-        if not cost.exposed_s > 0:  # no communication is exposed, so a faster device also finishes sooner
+        if not cost.exposed_s > 0:  # all communication was hidden, so this device's pace sets the overlapped time
             rest_s = rest_s - cost.overlapped_s + compute_s - alone_s
             communicating_s = compute_s - alone_s
         activity.charge(max(compute_s, alone_s + rest_s))
@@ -155,5 +163,7 @@ def _scale_to_smaller_batch(cost: Cost, fraction: float) -> Cost:
     """Return the cost of passes over a fraction of a batch: they compute less, but send the same bytes."""
     alone_s = fraction * cost.alone_s
     overlapped_s = fraction * cost.overlapped_s
-    total_s = cost.total_s - (1 - fraction) * (cost.alone_s + (cost.overlapped_s if cost.exposed_s <= 0 else 0.0))
+    # If communication is exposed, it determines the overlapped time, and less computing does not shorten that time.
+    shrinking_s = cost.alone_s + (cost.overlapped_s if cost.exposed_s <= 0 else 0.0)
+    total_s = cost.total_s - (1 - fraction) * shrinking_s
     return replace(cost, total_s=total_s, alone_s=alone_s, overlapped_s=overlapped_s)

@@ -22,7 +22,9 @@ from harness.core.declarations.inner_work import watched_by
 from harness.core.program.program import Program
 from harness.errors import UserError
 
-_WITH_BUBBLES = (*PASSES, "step")  # waits inside this work count as its cost; other work may wait for another replica
+# Idle time inside these functions, such as a pipeline's bubble, is part of their cost. In other functions a rank may
+# be waiting for another replica, so their idle time is left out.
+_WITH_BUBBLES = (*PASSES, "step")
 
 
 class _Call(NamedTuple):
@@ -32,7 +34,7 @@ class _Call(NamedTuple):
 
 
 class _Rank:
-    """The marked work of one rank, and the sizes of the rank's collectives and messages outside of that work."""
+    """One rank's marked work (calls of `inner_work` functions), and the sizes of what it communicates outside of it."""
 
     def __init__(self, place: PredictedPlace, sent_bytes: Sequence[int]) -> None:
         self.place = place
@@ -45,11 +47,11 @@ class _Rank:
 
     def note(self, kind: str, size: Size) -> None:
         """Record the size of a collective or a message. A further bucket of one average is added to the last size."""
-        site, is_further = self._sites.now(kind)
-        if not is_further:
+        site, is_later_bucket = self._sites.now(kind)
+        if not is_later_bucket:
             self.steps[site].append(len(self.place.steps.begins))
-        before = self.sizes[site].pop() if is_further else (0.0, 0)
-        self.sizes[site].append((before[0] + size[0], before[1] + size[1]))
+        payload_bytes, sent_bytes = self.sizes[site].pop() if is_later_bucket else (0.0, 0)
+        self.sizes[site].append((payload_bytes + size[0], sent_bytes + size[1]))
 
     @contextmanager
     def working(self, name: str) -> Iterator[object]:
@@ -80,12 +82,12 @@ class _Rank:
         begin, end, sent_bytes = min(calls, key=lambda call: call.end.at_s - call.begin.at_s)
         split = self._split_time_between(begin.at_s, end.at_s)
         waited_s = 0.0 if name.partition(AFTER)[0] in _WITH_BUBBLES else split.idle_s
-        return _make_cost(split, end.at_s - begin.at_s - waited_s, 1.0, sent_bytes)
+        return _make_cost(split, total_s=end.at_s - begin.at_s - waited_s, factor=1.0, sent_bytes=sent_bytes)
 
     def whole_step(self, step_s: float) -> Cost:
-        """Return the cost of the mean step."""
+        """Return the cost of the mean step, by scaling the rank's times over all steps down to `step_s`."""
         begins = self.place.steps.begins
-        begin_s = begins[min(1, len(begins) - 1)].at_s
+        begin_s = begins[min(1, len(begins) - 1)].at_s  # skips the first step, unless it is the only one
         end_s = self.place.finish_s
         sent_bytes = self._sent_bytes[self.place.rank] // len(begins)
         return _make_cost(self._split_time_between(begin_s, end_s), step_s, step_s / (end_s - begin_s), sent_bytes)
@@ -117,7 +119,7 @@ class Recorder(Follower):
     def begin(self, simulation: Simulation) -> None:
         assert isinstance(simulation, PredictedSimulation)
         self._machine = simulation.machine
-        self._classes = simulation.classes
+        self._classes = simulation.classes  # for each rank, the symmetric rank that is simulated in its place
         fabric = simulation.machine.fabric
         self._ranks = {place.rank: _Rank(place, fabric.sent_bytes) for place in simulation.places}
         # the groups used inside (True) and outside (False) of marked work
@@ -127,9 +129,10 @@ class Recorder(Follower):
     @override
     def of_rank(self, place: SimulatedPlace) -> AbstractContextManager[object]:
         is_mean = getattr(getattr(self._algorithm, "combining", None), "is_mean", True)
-        is_plain = is_mean and not _is_compressed(self._algorithm)  # such an average is one collective, and simulated
+        is_plain = is_mean and not _is_compressed(self._algorithm)
 
         def watcher(name: str) -> AbstractContextManager[object]:
+            # A plain average is one collective. The training run simulates it, so it is not recorded as work.
             return nullcontext() if name == "average_" and is_plain else self._ranks[place.rank].working(name)
 
         return watched_by(None if self._is_one_replica else watcher)
@@ -144,7 +147,7 @@ class Recorder(Follower):
                 rank.note(kind, size)
 
     def profile(self, execution: Execution) -> Profile:
-        """Return the profile that was recorded. Call this after the run."""
+        """Return the profile after the run. If no forward or backward pass was marked, a step is one piece of work."""
         is_marked = any(name in PASSES for rank in self._ranks.values() for name in rank.calls)
         if failure := execution.failure or self._find_refusal(execution, is_marked):
             return Profile(failure=failure)
@@ -155,7 +158,7 @@ class Recorder(Follower):
                 costs = {WHOLE_STEP: rank.whole_step(execution.metrics["predicted/step_s"])}
             peak_bytes = rank.place.timelines.memory.peak_bytes
             profiles[number] = RankProfile(costs, dict(rank.sizes), peak_bytes, dict(rank.steps))
-        groups = self._groups[True] | (set() if is_marked else self._groups[False])
+        groups = self._groups[True] | (set() if is_marked else self._groups[False])  # a whole step contains all groups
         rank_profiles = [profiles[representative] for representative in self._classes]
         return Profile(rank_profiles, frozenset(groups), execution.metrics)
 

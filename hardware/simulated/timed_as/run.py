@@ -25,14 +25,15 @@ _profiles: dict[str, Profile] = {}  # this process's cache, since trials, seeds 
 
 
 def execute(hardware: Description, program: Program, progress: Callable[[int], None]) -> Execution:
-    """Run a program whose `timed_as` is set."""
+    """Train the small model of `program` with the times of the large model, whose program is `program.timed_as`."""
     assert program.timed_as is not None
     profile = profile_of(hardware, program.timed_as)
     if profile.failure is not None:
         return Execution(failure=profile.failure)
     algorithm = program.algorithm
     attempt = program.attempt
-    large, small = (list(trainable(shapes_of(source.problem)).values()) for source in (program.timed_as, program))
+    large = list(trainable(shapes_of(program.timed_as.problem)).values())
+    small = list(trainable(shapes_of(program.problem)).values())
     ratio = sum(parameter.nbytes for parameter in large) / sum(parameter.nbytes for parameter in small)
 
     def scale_device(compute: Compute) -> Compute:
@@ -41,7 +42,7 @@ def execute(hardware: Description, program: Program, progress: Callable[[int], N
     compute_from_rank = {rank: scale_device(compute) for rank, compute in hardware.compute_from_rank.items()}
     checkpoint_settings = replace(attempt.settings, bytes_per_s=attempt.settings.bytes_per_s / ratio)
     batch_size = algorithm.count_batch_samples(program.problem)
-    player = Player(profile, batch_size, _MATMULS * len(large) * algorithm.known_settings.accumulate)
+    player = Player(profile, batch_size, kernels=_MATMULS * len(large) * algorithm.known_settings.accumulate)
     if algorithm.synchronous:
         player.steps_before = attempt.start.updates if attempt.start else 0
     rescaled = replace(hardware, compute=scale_device(hardware.compute), compute_from_rank=compute_from_rank)
@@ -63,15 +64,19 @@ def execute(hardware: Description, program: Program, progress: Callable[[int], N
 
 
 def profile_of(hardware: Description, large: Program) -> Profile:
-    """Return the costs of a program with fake tensors, on devices without slowdowns."""
+    """Return the costs of a program with fake tensors, on devices without slowdowns.
+
+    The training run does not simulate the collectives inside the recorded work. So if their links have background
+    traffic or a changed speed, the program is predicted again with these slower links.
+    """
     network = hardware.network
-    even = hardware.even()
+    even = hardware.even()  # without jitter, stragglers, background traffic and changes of links
     profile = _predict_profile(even, large)
     if network == even.network:
         return profile
     links = _find_links_inside(network, hardware.workers_offered, list(profile.groups))
     for link in links & network.changes.keys():
-        if any(network.changes[link]):
+        if any(network.changes[link]):  # the keys are the times of the changes, so this finds one that is not 0
             rule = f"must change {link} only at time 0, since it carries collectives that are timed as a whole"
             return Profile(failure=UserError(f"hardware.network.changes {rule}, got {network.changes[link]}"))
     background = {link: rate for link, rate in network.background.items() if link in links}
@@ -96,12 +101,13 @@ def _predict_profile(hardware: Description, program: Program) -> Profile:
 
 def _find_links_inside(network: Network, num_ranks: int, groups: Sequence[tuple[int, ...]]) -> set[str]:
     """Return the links that these groups may use, and the links of symmetric groups that were not simulated."""
-    # Find the narrowest scope that no group crosses: a device, a host, a site or the whole cluster.
-    for scope in (np.arange(num_ranks), network.hosts(num_ranks), network.sites(num_ranks), np.zeros(num_ranks)):
-        if all(np.ptp(scope[list(group)]) == 0 for group in groups):
+    # Find the narrowest level that no group crosses: a device, a host, a site or the whole cluster.
+    for unit_of_rank in (np.arange(num_ranks), network.hosts(num_ranks), network.sites(num_ranks), np.zeros(num_ranks)):
+        if all(np.ptp(unit_of_rank[list(group)]) == 0 for group in groups):  # ptp is 0 if all have the same unit
             break
-    pairs = np.argwhere((scope[:, None] == scope) & ~np.eye(num_ranks, dtype=bool))  # different ranks in one scope
+    share_unit = unit_of_rank[:, None] == unit_of_rank  # (ranks, ranks)
+    pairs = np.argwhere(share_unit & ~np.eye(num_ranks, dtype=bool))  # (pairs, 2): a source and another destination
     wires = network.wires(num_ranks)
     if len(pairs) == 0:
         return set()
-    return {wires.names[link] for link in np.unique(wires.route(*pairs.T)) if link >= 0}
+    return {wires.names[link] for link in np.unique(wires.route(*pairs.T)) if link >= 0}  # routes are padded with -1

@@ -12,7 +12,8 @@ from types import FrameType
 
 from hardware.simulated.communication.sizing import Size
 
-Site = tuple[Hashable, ...]  # the code of the calling function, the kind of call with its tag, and a number
+# A site is the code of the calling function, the kind of call and, for a compressor's collective, an index in `_lines`.
+Site = tuple[Hashable, ...]
 _SIMULATOR = ("torch.", "hardware.")  # modules between an algorithm's call and the simulated network
 _COMPRESSION = "algorithms.parts.compression."
 
@@ -25,22 +26,23 @@ class CallSites:
     """
 
     def __init__(self) -> None:
-        self._average: FrameType | None = None  # the outermost frame of the compressor's last call
-        self._lines: list[Hashable] = []  # the lines of that call that have started a collective
+        self._average: FrameType | None = None  # the compressor's outermost frame, which identifies the last average
+        self._lines: list[Hashable] = []  # the source lines that have started a collective in that average
 
     def now(self, kind: str) -> tuple[Site, bool]:
         """Return the site of the current call, and whether the call is a further bucket of that site's last call."""
-        inner = _find_caller(sys._getframe(1), _SIMULATOR)[1]
-        outermost, frame = _find_caller(inner, (*_SIMULATOR, _COMPRESSION))
-        if outermost is None or kind.startswith("sends"):
-            return (inner.f_code, kind), False
-        if outermost is not self._average:
-            self._average = outermost
+        _, caller = _find_caller(sys._getframe(1), _SIMULATOR)
+        compressor, outer_caller = _find_caller(caller, (*_SIMULATOR, _COMPRESSION))
+        if compressor is None or kind.startswith("sends"):  # a send or a receive has a kind like "sends=False tag=0"
+            return (caller.f_code, kind), False
+        if compressor is not self._average:  # a new average has begun
+            self._average = compressor
             self._lines = []
-        line = inner.f_code, inner.f_lineno
-        if not (is_further := line in self._lines):
+        line = caller.f_code, caller.f_lineno
+        is_later_bucket = line in self._lines
+        if not is_later_bucket:
             self._lines.append(line)
-        return (frame.f_code, kind, self._lines.index(line)), is_further
+        return (outer_caller.f_code, kind, self._lines.index(line)), is_later_bucket
 
 
 def _find_caller(frame: FrameType, modules: tuple[str, ...]) -> tuple[FrameType | None, FrameType]:
@@ -78,7 +80,7 @@ class LargeSizes:
         """
         if site not in self._recorded:
             return small
-        key = site, small[0]
+        key = site, small[0]  # a `Size` is the payload of the whole exchange, and the bytes that this rank sends
         if (large := next(self._unmatched[site], None)) is not None:
             self._matched[key].append(large)
             return large

@@ -1,4 +1,7 @@
-"""Refuses arguments that torch refuses, at the call, on the rank that passes them, with the same kind of exception."""
+"""Refuses arguments that torch refuses, at the call, on the rank that passes them, with the same kind of exception.
+
+That is a RuntimeError, unless the docstring of a check names another one.
+"""
 
 from collections.abc import Sequence
 
@@ -9,32 +12,20 @@ from hardware.simulated.communication.values import Reduction, described
 Tensor = torch.Tensor
 EVERYWHERE = frozenset({"SUM", "PRODUCT", "MIN", "MAX"})  # reductions that every library has, for every dtype
 # GENERATE_ALL_TYPES in torch's ProcessGroupGlooDetail.hpp; complex numbers are pairs of real ones
-GLOO_DTYPES = frozenset(
-    {
-        *(torch.float32, torch.float64, torch.float16, torch.bfloat16, torch.complex64, torch.complex128),
-        *(torch.int8, torch.uint8, torch.int32, torch.int64, torch.bool),
-    }
-)
+GLOO_DTYPES = frozenset({torch.float32, torch.float64, torch.float16, torch.bfloat16})
+GLOO_DTYPES |= {torch.complex64, torch.complex128, torch.int8, torch.uint8, torch.int32, torch.int64, torch.bool}
 _DENSE = frozenset({"all_reduce", "reduce", "broadcast"})  # gloo sends all memory from the first element on
 _CONTIGUOUS = frozenset({"scatter", "reduce_scatter"})  # gloo reads the elements in the order of their memory
 
 
 def check_root(operation: str, root: int, num_ranks: int) -> None:
-    """Require a root that is a rank of the group.
-
-    Raises:
-        RuntimeError: if it is not.
-    """
+    """Require a root that is a rank of the group."""
     if not 0 <= root < num_ranks:
         raise RuntimeError(f"{operation}: invalid root rank {root}: the group has ranks 0 to {num_ranks - 1}")
 
 
 def check_peer(peer: int | None, tag: int, num_ranks: int) -> None:
-    """Require a message's peer to be a rank of the group, or None for any sender, and its tag not to be negative.
-
-    Raises:
-        RuntimeError: if one is not.
-    """
+    """Require a message's peer to be a rank of the group, or None for any sender, and its tag not to be negative."""
     if peer is not None and not 0 <= peer < num_ranks:
         raise RuntimeError(f"there is no rank {peer} to send to or receive from: the group has {num_ranks}")
     if tag < 0:
@@ -60,11 +51,7 @@ def check_reduction(by: Reduction, tensors: Sequence[Tensor], library: str) -> N
 
 
 def check_sparse(by: Reduction, tensors: Sequence[Tensor], library: str) -> None:
-    """Require the only reduction of sparse tensors that exists: gloo's sum, one tensor at a time.
-
-    Raises:
-        RuntimeError: if another one is requested.
-    """
+    """Require the only reduction of sparse tensors that exists: gloo's sum, one tensor at a time."""
     if library != "gloo":
         raise RuntimeError(f"all_reduce of sparse tensors must be made by gloo, got {library}: make them dense")
     if by.name != "SUM" or len(tensors) != 1 or tensors[0].layout != torch.sparse_coo:
@@ -99,68 +86,42 @@ def _is_dense(tensor: Tensor) -> bool:
 
 
 def check_message(operation: str, tensor: Tensor, library: str) -> None:
-    """Refuse to send or receive a strided tensor, as gloo does.
-
-    Raises:
-        RuntimeError: if the tensor is strided.
-    """
+    """Refuse to send or receive a strided tensor, as gloo does."""
     if library == "gloo" and not tensor.is_contiguous():
         remedy = "give it a contiguous one"
         raise RuntimeError(f"{operation}: gloo refuses strided tensors, got {described(tensor)}: {remedy}")
 
 
 def check_equal(operation: str, tensors: Sequence[Tensor], library: str) -> None:
-    """Refuse a list of tensors that differ in shape, as gloo does.
-
-    Raises:
-        RuntimeError: if they differ.
-    """
+    """Refuse a list of tensors that differ in shape, as gloo does."""
     if library == "gloo" and len({tensor.shape for tensor in tensors}) > 1:
         words = ", ".join(dict.fromkeys(map(described, tensors)))
         raise RuntimeError(f"{operation}: gloo refuses parts that differ in size, got {words}: pad them to one shape")
 
 
 def check_list(operation: str, name: str, tensors: Sequence[object], length: int) -> None:
-    """Require a list with an entry for every rank.
-
-    Raises:
-        RuntimeError: if it has more or fewer.
-    """
+    """Require a list with exactly one entry for every rank."""
     if len(tensors) != length:
         raise RuntimeError(f"{operation}: {name} must have {length} tensors, one for each rank, got {len(tensors)}")
 
 
 def check_fit(operation: str, given: Tensor, place: Tensor, times: int = 1) -> None:
-    """Require a given tensor to fit its destination, `times` of it if the destination holds several.
-
-    Raises:
-        RuntimeError: if the dtypes or the numbers of elements differ.
-    """
+    """Require the destination `place` to have the dtype of `given`, and `times` times its number of elements."""
     if given.dtype != place.dtype or times * given.numel() != place.numel():
         multiple = "" if times == 1 else f"{times} times "
         raise RuntimeError(f"{operation} of {multiple}{described(given)} does not fit {described(place)}")
 
 
 def check_shapes(operation: str, tensors: Sequence[Tensor], pattern: Tensor) -> None:
-    """Require all tensors to have the dtype and the shape of `pattern`.
-
-    Raises:
-        RuntimeError: if one differs.
-    """
+    """Require all tensors to have the dtype and the shape of `pattern`."""
     for index, tensor in enumerate(tensors):
         if tensor.dtype != pattern.dtype or tensor.shape != pattern.shape:
-            raise RuntimeError(
-                f"{operation}: invalid tensor at index {index} of its list (expected {described(pattern)}, got "
-                f"{described(tensor)})"
-            )
+            mismatch = f"expected {described(pattern)}, got {described(tensor)}"
+            raise RuntimeError(f"{operation}: invalid tensor at index {index} of its list ({mismatch})")
 
 
 def check_split(tensor: Tensor, sizes: Sequence[int], num_ranks: int) -> None:
-    """Require a tensor whose rows can be split among the ranks, by the given sizes or equally.
-
-    Raises:
-        RuntimeError: if they cannot.
-    """
+    """Require a tensor whose rows can be split among the ranks, by the given sizes or equally."""
     rows = len(tensor) if tensor.dim() else 0
     if not sizes and rows % num_ranks:
         raise RuntimeError(f"Tensor's dim 0 does not divide equally across {num_ranks} ranks, got {described(tensor)}")
@@ -178,9 +139,7 @@ def check_place(operation: str, tensor: Tensor) -> None:
         NotImplementedError: if it is sparse.
     """
     if not (tensor.is_cpu or tensor.is_cuda):
-        raise ValueError(
-            f"{operation} must be given tensors on cpu, which every simulated device computes with, got "
-            f"{described(tensor)} on {tensor.device}"
-        )
+        rule = "must be given tensors on cpu, which every simulated device computes with"
+        raise ValueError(f"{operation} {rule}, got {described(tensor)} on {tensor.device}")
     if tensor.layout is not torch.strided:
         raise NotImplementedError(f"{operation} does not support sparse tensors: make {described(tensor)} dense")

@@ -62,7 +62,7 @@ class Messages:
     def post(self, sends: bool, tensor: torch.Tensor, peer: int | None, tag: int) -> dist.Work:
         """Begin to send or to receive."""
         end_kernel(tensor)
-        return self.post_on(sends, tensor, peer, tag, self._choose_route(tensor, peer, tag), bool(self._batch))
+        return self.post_on(sends, tensor, peer, tag, self._choose_route(tensor, peer, tag), joins=bool(self._batch))
 
     def post_on(
         self, sends: bool, tensor: torch.Tensor, peer: int | None, tag: int, route: Route, joins: bool
@@ -70,14 +70,17 @@ class Messages:
         """Begin to send or to receive on a route. With `joins`, it belongs to the batch of the message before it."""
         device = self._device
         size_bytes = tensor.nbytes
-        resized = {}  # `_sizing` may replace the size, as `timed_as` does with that of the large model's message
+        size_option = {}  # `_sizing` may replace the size, as `timed_as` does with that of the large model's message
         if self._sizing and (size := self._sizing(f"{sends=} {tag=}", self._channel.ranks, (size_bytes, size_bytes))):
-            size_bytes = resized["size_bytes"] = size[1]
+            _, size_bytes = size
+            size_option["size_bytes"] = size_bytes
+        # On the route "host" the tensor is first copied from the GPU, in the background if the algorithm asks for that.
+        # A receiver copies its buffer too, unless the message is known to overwrite all of it (`expects_whole`).
         is_overlapped = route == "host" and is_copied_in_background(tensor)
         if route == "host" and not (is_overlapped or expects_whole(tensor)):
-            self._copy(size_bytes)  # a receiver copies its tensor too, since the message may fill only a part of it
-        posted = device.handed(tensor) if sends else tensor
-        post = self._channel.post(sends, self._rank, peer, tag, posted, route, joins, **resized)
+            self._copy(size_bytes)
+        posted = device.handed(tensor) if sends else tensor  # a copy, if the sender could overwrite its tensor too soon
+        post = self._channel.post(sends, self._rank, peer, tag, posted, route, joins, **size_option)
 
         def source() -> int:
             return self._rank if sends or post.peer is None else post.peer
@@ -88,7 +91,7 @@ class Messages:
         if route != "host":
             return device.work(post.part, [tensor], source, self.timeout_s)
         work = device.host_work(post.part, [tensor], source, self.timeout_s)
-        return work if sends else Works([work], then=lambda: self._copy(size_bytes))
+        return work if sends else Works([work], then=lambda: self._copy(size_bytes))  # a receiver copies to its GPU
 
     def batch(self, operations: list[dist.P2POp]) -> list[dist.Work]:
         """Begin the messages of `batch_isend_irecv`. Those over NCCL begin together and have one handle."""
@@ -100,7 +103,7 @@ class Messages:
                 routes.begin(operation)
         finally:
             batch_work = self.end_batch()
-        if self.rules is not None and not other_works:
+        if self.rules is not None and not other_works:  # a script gets a single handle, as from torch's NCCL backend
             return [batch_work]
         return [other_works.get(operation, batch_work) for operation in operations]
 
@@ -125,6 +128,7 @@ class Messages:
         return self.rules is not None and self._device.streams and self.rules.carries(tensor)
 
     def _choose_route(self, tensor: torch.Tensor, peer: int | None, tag: int) -> Route:
+        """Return how a message travels: see `Route`. NCCL has a communicator for the group, and one for each pair."""
         if not self._goes_over_nccl(tensor, peer, tag):
             return "plain" if self.routes is None else "host"
         is_eager = self.rules is not None and self.rules.is_eager

@@ -40,10 +40,8 @@ class NamedGroup(dist.ProcessGroup):
 
     def _get_backend(self, device: torch.device) -> NoReturn:
         """Raise a RuntimeError, which torch catches wherever it can do without a backend."""
-        raise RuntimeError(
-            f"No backend type associated with device type {device.type}: a simulated group has no NCCL or gloo object "
-            "inside it, so use the functions of torch.distributed"
-        )
+        reason = "a simulated group has no NCCL or gloo object inside it, so use the functions of torch.distributed"
+        raise RuntimeError(f"No backend type associated with device type {device.type}: {reason}")
 
     @property
     def _timeout_s(self) -> float:

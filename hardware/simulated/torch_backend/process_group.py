@@ -100,7 +100,8 @@ class SimulatedGroup(NamedGroup):
     def _all_reduce_sparse(self, tensors: list[Tensor], by: Reduction) -> dist.Work:
         """Sum sparse tensors as gloo does: every rank gathers all indices and values, and sums them."""
         arguments.check_sparse(by, tensors, self._library)
-        call = Call(f"all_reduce({by.name}) of sparse", tensors, [tensors[0].coalesce().detach()], tensors)
+        coalesced = [tensors[0].coalesce().detach()]
+        call = Call(f"all_reduce({by.name}) of sparse", matched=tensors, inputs=coalesced, outputs=tensors)
         payload_bytes = values.nbytes(call.inputs[0]) * self._num_ranks
         return self._meet(call, values.all_reduce_sparse, "all_gather", payload_bytes, unequal=True, dense=False)
 
@@ -111,15 +112,17 @@ class SimulatedGroup(NamedGroup):
     def broadcast(self, tensors: list[Tensor], opts: Any) -> dist.Work:
         """Copy the root's tensors to every rank."""
         root = self._read_root("broadcast", opts)
-        call = Call(f"broadcast(root {root})", tensors, tensors, tensors, gives=self._my_rank == root)
+        is_root = self._my_rank == root
+        call = Call(f"broadcast(root {root})", matched=tensors, inputs=tensors, outputs=tensors, gives=is_root)
         return self._meet(call, partial(values.broadcast, root=root), "broadcast", _count_bytes(tensors), root)
 
     def reduce(self, tensors: list[Tensor], opts: Any) -> dist.Work:
         """Reduce tensors into those of the root."""
         root = self._read_root("reduce", opts)
         by, factor = self._read_reduction(opts.reduceOp, tensors)
-        gives = self._my_rank != root
-        call = Call(f"reduce({by.name}, root {root})", tensors, tensors, tensors, gives, factor)
+        gives = self._my_rank != root  # whether another rank gets this rank's inputs
+        operation = f"reduce({by.name}, root {root})"
+        call = Call(operation, matched=tensors, inputs=tensors, outputs=tensors, gives=gives, factor=factor)
         return self._meet(call, partial(values.reduce, by=by, root=root), "reduce", _count_bytes(tensors), root)
 
     def allgather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> dist.Work:
@@ -129,7 +132,7 @@ class SimulatedGroup(NamedGroup):
         arguments.check_equal("all_gather", [*inputs, *outputs[0]], self._library)
         if len({tensor.shape for tensor in outputs[0]}) == 1:
             return self._all_gather(outputs[0], inputs)
-        call = Call("all_gather", outputs[0], inputs, outputs[0])
+        call = Call("all_gather", matched=outputs[0], inputs=inputs, outputs=outputs[0])
         return self._meet(call, values.all_gather, "all_gather", _count_bytes(outputs[0]), unequal=True)
 
     def allgather_coalesced(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> dist.Work:
@@ -153,7 +156,7 @@ class SimulatedGroup(NamedGroup):
         return self.all_gather_single_coalesced(outputs, inputs, opts)
 
     def _all_gather(self, outputs: list[Tensor], inputs: list[Tensor]) -> dist.Work:
-        call = Call("all_gather", inputs, inputs, outputs)
+        call = Call("all_gather", matched=inputs, inputs=inputs, outputs=outputs)
         return self._meet(call, values.all_gather, "all_gather", _count_bytes(inputs) * self._num_ranks)
 
     def all_gather_single(self, output: Tensor, input: Tensor, opts: Any = None) -> dist.Work:
@@ -183,7 +186,8 @@ class SimulatedGroup(NamedGroup):
         self, outputs: list[Tensor], inputs: list[Tensor], op: Any, shapes_differ: bool = False
     ) -> dist.Work:
         by, factor = self._read_reduction(op, outputs)
-        call = Call(f"reduce_scatter({by.name})", inputs if shapes_differ else outputs, inputs, outputs, factor=factor)
+        matched = inputs if shapes_differ else outputs  # the tensors whose shapes must be the same on all ranks
+        call = Call(f"reduce_scatter({by.name})", matched, inputs, outputs, factor=factor)
         combine = partial(values.reduce_scatter, by=by)
         if shapes_differ and self._channel.library != "gloo":  # gloo all-reduces all parts, whatever their sizes
             return self._meet(call, combine, "reduce_scatter", _count_bytes(inputs), unequal=True)
@@ -199,7 +203,8 @@ class SimulatedGroup(NamedGroup):
         if self._my_rank == root:
             arguments.check_list("gather", "its list", outputs[0], self._num_ranks)
             arguments.check_shapes("gather", outputs[0], inputs[0])
-        call = Call(f"gather(root {root})", inputs, inputs, outputs[0] if outputs else (), gives=self._my_rank != root)
+        results = outputs[0] if outputs else ()  # only the root has outputs
+        call = Call(f"gather(root {root})", matched=inputs, inputs=inputs, outputs=results, gives=self._my_rank != root)
         payload_bytes = _count_bytes(inputs) * self._num_ranks
         return self._meet(call, partial(values.gather, root=root), "gather", payload_bytes, root)
 
@@ -214,7 +219,7 @@ class SimulatedGroup(NamedGroup):
         if self._my_rank == root:
             arguments.check_list("scatter", "its list", inputs[0], self._num_ranks)
             arguments.check_shapes("scatter", inputs[0], outputs[0])
-        call = Call(f"scatter(root {root})", outputs, inputs[0] if inputs else (), outputs)
+        call = Call(f"scatter(root {root})", matched=outputs, inputs=inputs[0] if inputs else (), outputs=outputs)
         payload_bytes = _count_bytes(outputs) * self._num_ranks
         return self._meet(call, partial(values.scatter, root=root), "scatter", payload_bytes, root)
 
@@ -235,15 +240,15 @@ class SimulatedGroup(NamedGroup):
         if not (output_sizes or input_sizes):
             arguments.check_fit("all_to_all_single", input, output)
             parts = self._split_evenly(input)
-            call = Call("all_to_all", parts, parts, self._split_evenly(output))
+            call = Call("all_to_all", matched=parts, inputs=parts, outputs=self._split_evenly(output))
             return self._meet(call, values.all_to_all, "all_to_all", _count_bytes(parts))
-        return self._all_to_all(
-            "all_to_all_single", self._split_rows(output, output_sizes), self._split_rows(input, input_sizes)
-        )
+        output_parts = self._split_rows(output, output_sizes)
+        return self._all_to_all("all_to_all_single", output_parts, self._split_rows(input, input_sizes))
 
     def permute(self, output: Tensor, input: Tensor, targets: tuple[int, ...]) -> dist.Work:
         """Give rank `targets[i]` the tensor of rank i; see harness/core/declarations/permutations.py."""
-        call = Call(f"all_to_all to ranks {list(targets)}", [input], [input], [output], targets=targets)
+        operation = f"all_to_all to ranks {list(targets)}"
+        call = Call(operation, matched=[input], inputs=[input], outputs=[output], targets=targets)
         return self._meet(call, values.permute, "all_to_all", _count_bytes([input]))
 
     def _all_to_all(self, name: str, outputs: list[Tensor], inputs: list[Tensor]) -> dist.Work:
@@ -318,10 +323,10 @@ class SimulatedGroup(NamedGroup):
         if dense:  # refuse the tensors that the real library would refuse
             tensor_lists = (call.inputs,) if call.inputs is call.outputs else (call.inputs, call.outputs)
             for tensors in tensor_lists:
-                for tensor in tensors[:1]:
-                    arguments.check_place(kind, tensor)
+                if tensors:  # the first tensor stands for its list here
+                    arguments.check_place(kind, tensors[0])
                     if self.rules is not None:
-                        self.rules.check(kind, tensor)
+                        self.rules.check(kind, tensors[0])
                 for tensor in tensors:
                     if not tensor.is_contiguous() or tensor.dtype not in arguments.GLOO_DTYPES:
                         arguments.check_memory(kind, tensor, self._library)

@@ -13,8 +13,8 @@ from hardware.simulated.engine.activity import Signal, TimedOut
 from hardware.simulated.engine.engine import Engine
 
 TIMEOUT = timedelta(minutes=30)  # longer than torch's 300 s: a key that is never set is a deadlock, found at once
-ROUND_TRIP_S = 1e-4  # the time of a call that polls, so that a loop of them ends; assumed
-SLOWING = 1e-3  # a call takes at least this fraction of its loop's time so far, so that polling backs off
+ROUND_TRIP_S = 1e-4  # the assumed time of a poll; if polls took no time, no other rank could ever end a polling loop
+SLOWING = 1e-3  # a poll takes at least this fraction of its loop's time so far, so that long loops need few polls
 ENDLESS_S = 1e6  # a loop that has polled so long will never end
 
 
@@ -43,8 +43,8 @@ class SimulatedStore(dist.Store):
         self._spaces: dict[str, _Keys] = defaultdict(_Keys) if shares is None else shares._spaces
         self._use_space("")
         self._views: list[SimulatedStore] = []  # keeps them alive: a PrefixStore holds only their C++ part
-        self._answered = set[int]()  # hashes of the calls with their answers, since the rank last did anything else
-        self._began_s = self._left_s = -inf  # when the first of these calls began, and when the last one ended
+        self._answered = set[int]()  # hashes of the calls with their answers, in the present series of calls
+        self._began_s = self._left_s = -inf  # when that series began, and when its last call ended
 
     def _use_space(self, space: str) -> None:
         keys = self._spaces[space]
@@ -63,17 +63,19 @@ class SimulatedStore(dist.Store):
         A call polls, and takes time, if it gets the same answer as before and the rank has done nothing else meanwhile.
         """
         activity = self._engine.current
-        if activity.now() != self._left_s:
+        if activity.now() != self._left_s:  # the rank has spent time since its last call, so a new series begins
             self._answered.clear()
             self._began_s = activity.local_s
         self._use_space(space)
         answer = getattr(self, method)(*arguments)
-        if (answered := hash(repr((space, method, arguments, answer)))) in self._answered:
-            if (polled_s := activity.local_s - self._began_s) > ENDLESS_S:
+        call_hash = hash(repr((space, method, arguments, answer)))
+        if call_hash in self._answered:
+            polled_s = activity.local_s - self._began_s
+            if polled_s > ENDLESS_S:
                 message = f"deadlock: {activity.name} polls a store with {method}{arguments}, which never changes"
                 self._engine.fail(message)
             activity.charge(max(ROUND_TRIP_S, SLOWING * polled_s))
-        self._answered.add(answered)
+        self._answered.add(call_hash)
         self._left_s = activity.local_s
         return answer
 
@@ -105,7 +107,8 @@ class SimulatedStore(dist.Store):
         try:
             while missing := [key for key in keys if not self._has(key)]:  # one may be deleted before the rank wakes
                 self._engine.wait(self._written[missing[0]], f"key {missing[0]!r} of the store", timeout_s=left_s)
-                # The default timeout stays whole, since the engine treats it specially (`USUAL_S`).
+                # The engine recognizes the default timeout by its exact value, and may then report a deadlock at once
+                # (`USUAL_S`). So the time waited is subtracted only from other timeouts.
                 left_s = timeout_s if timeout_s == TIMEOUT.total_seconds() else give_up_s - self._engine.current.local_s
         except TimedOut:
             message = f"wait timeout after {timeout_s * 1e3:.0f}ms of virtual time, keys: {', '.join(keys)}"
@@ -158,7 +161,7 @@ class SimulatedStore(dist.Store):
 
     def queue_pop(self, key: str, block: bool = True) -> bytes:
         """Remove the first value of a queue and return it, after waiting for one if `block`."""
-        self.wait([key] if block else [])
+        self.wait([key] if block else [])  # a wait for no key only lets earlier operations of other ranks happen
         if key not in self._queues:
             raise dist.QueueEmptyError("queue is empty")
         value = self._queues[key].popleft()

@@ -1,9 +1,9 @@
 """Adapts torch to fake tensors, which have no values.
 
-The tensors that say where each rank is, and those by which the stages of a pipeline agree at first, keep their values.
+Device meshes, and the first messages between a pipeline's stages, keep real tensors, since torch reads their values.
 Optimizers treat fake tensors like those of a device. FSDP2 makes only its own chunk of a parameter, not those of all
 ranks. DistributedDataParallel would begin with one bucket, and rebuild its buckets in the order in which gradients
-arrived, which rank 0 sends to all others as values. It gets these buckets at once, with the last parameters first.
+arrived. That takes a broadcast of real values, so here it gets its final buckets at once, the last parameters first.
 
 Replaced: methods of `DeviceMesh` and of `torch.distributed.pipelining`, `_foreach_supported_types` of optimizers,
 `_chunk_with_empty` of FSDP2, and `__init__` and `_rebuild_buckets` of DDP's reducer; restored on exit.
@@ -24,7 +24,7 @@ from hardware.simulated.costs import optimizers
 from harness.environment.patching import patch
 from harness.environment.torch_private import FakeTensor, _fsdp_param, _PipelineSchedule, unset_fake_temporarily
 
-_METHODS: dict[type, tuple[str, ...]] = {
+_METHODS: dict[type, tuple[str, ...]] = {  # these run with real tensors, if this version of torch has them
     DeviceMesh: ("__init__", "__getitem__", "_flatten", "_unflatten", "_concatenate", "_get_all_submeshes"),
     _PipelineSchedule: ("_warmup_p2p", "_initialize_pipeline_distributed_state"),  # up to torch 2.14, and later
 }
@@ -53,10 +53,10 @@ def _start_with_rebuilt_buckets(initialize: Callable[..., None]) -> Callable[...
     """Wrap the constructor of DDP's reducer, so that it gets buckets of limited size in place of unlimited ones."""
 
     def call(reducer: Any, parameters: list, buckets: list, limits: list, *rest: Any, **options: Any) -> None:
-        if sys.maxsize in limits:
-            _, are_sparse, bucket_bytes, _, _, _, first_bytes, *_ = rest
+        if sys.maxsize in limits:  # DDP begins with one bucket of unlimited size
+            _group, are_sparse, bucket_bytes, _finds_unused, _uses_views, _names, first_bucket_bytes, *_ = rest
             order = list(reversed(range(len(parameters))))
-            sizes = [first_bytes, bucket_bytes]
+            sizes = [first_bucket_bytes, bucket_bytes]
             buckets, limits = dist._compute_bucket_assignment_by_size(parameters[::-1], sizes, are_sparse, order)
         initialize(reducer, parameters, buckets, limits, *rest, **options)
 
@@ -82,7 +82,8 @@ def _wrap_with_real_tensors(method: Callable[..., Any]) -> Callable[..., Any]:
     def call(*arguments: Any, **options: Any) -> Any:
         with unset_fake_temporarily():
             rank_map = options.get("_rank_map")
-            if rank_map is not None and is_fake(rank_map):  # made by init_device_mesh: all ranks in their order
+            # `init_device_mesh` runs outside this wrapper, so its map is fake. It stands for the ranks 0, 1, 2, ...
+            if rank_map is not None and is_fake(rank_map):
                 options["_rank_map"] = torch.arange(rank_map.numel(), dtype=torch.int)
             return method(*arguments, **options)
 

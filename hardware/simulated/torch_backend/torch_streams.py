@@ -18,6 +18,7 @@ from hardware.simulated.torch_tools.replaced import replaced
 from harness.environment.patching import patch
 from harness.errors import UserError
 
+# The replacements for names in `torch.cpu`. Each gets the simulated device first, and then the caller's arguments.
 _CPU: dict[str, Callable[..., Any]] = {
     "Stream": lambda device, /, *_, **__: device.new_stream(),
     "Event": lambda device, /, *_, **__: Event(device),
@@ -27,8 +28,8 @@ _CPU: dict[str, Callable[..., Any]] = {
     "synchronize": lambda device, /, *_, **__: device.synchronize(),
 }
 _ACCELERATOR = {name: _CPU[name] for name in ("current_stream", "synchronize")}
-_CLASSES = {"Stream": StreamCalls, "Event": Event}
-_READS = ("tolist", "numpy")  # methods of a tensor that call no operator
+_CLASSES = {"Stream": StreamCalls, "Event": Event}  # so that `isinstance(x, torch.cpu.Stream)` accepts simulated ones
+_READS = ("tolist", "numpy")  # these read a tensor's values, and so must wait for the device, but call no operator
 
 
 def _refuse_stream(*arguments: Any, **options: Any) -> NoReturn:
@@ -56,12 +57,12 @@ def simulated(device_of_thread: Callable[[], Any]) -> Iterator[None]:
 
         return method
 
-    general = bind_to_device({"Event": _CPU["Event"], "Stream": _refuse_stream})
+    top_level = bind_to_device({"Event": _CPU["Event"], "Stream": _refuse_stream})
     with (
-        replaced(torch.cpu, bind_to_device(_CPU), has_streams, _CLASSES),
-        replaced(torch.accelerator, bind_to_device(_ACCELERATOR), has_streams),
-        replaced(torch, general, has_streams, {"Event": Event}),
-        optimizers.for_each(has_streams),
+        replaced(torch.cpu, bind_to_device(_CPU), applies=has_streams, classes=_CLASSES),
+        replaced(torch.accelerator, bind_to_device(_ACCELERATOR), applies=has_streams),
+        replaced(torch, top_level, applies=has_streams, classes={"Event": Event}),
+        optimizers.for_each(has_streams),  # optimizers default to `foreach`, as on a real GPU
         ExitStack() as patches,
     ):
         for name in _READS:

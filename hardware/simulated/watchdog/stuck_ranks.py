@@ -113,7 +113,8 @@ class Watchdog:
         self._count_hopeless(wait, stacks, own_ids)
         if is_taking_lock(stacks.get(wait.activity.thread_id)):
             wait.lock_ticks += 1
-            wait.stopping_ticks += self._monitor.is_stopping
+            if self._monitor.is_stopping:
+                wait.stopping_ticks += 1
         else:
             wait.lock_ticks = wait.stopping_ticks = 0
         is_interrupted = self._engine.is_stopping and wait.lock_ticks >= STUCK_TICKS
@@ -136,7 +137,7 @@ class Watchdog:
         state = read_state(activity.thread_id)
         wait = self._wait
         is_same = wait is not None and (wait.activity, wait.events) == (activity, engine.events)
-        if wait is None or not is_same or state.busy_ticks > wait.state.busy_ticks + 1:
+        if wait is None or not is_same or state.busy_ticks > wait.state.busy_ticks + 1:  # over 10 ms of processor time
             self._wait = _Wait(activity, engine.events, state)
             return None
         if state.call == "running" or activity.finished or activity in engine.stuck:
@@ -152,12 +153,13 @@ class Watchdog:
             wait.hopeless_ticks = 0
             return
         rank_ids = {rank.thread_id for rank in self._engine.activities if rank.thread_id and not rank.finished}
+        # If a rank holds the mutex, no other thread can release it, so none needs to be examined.
         other_ids = set() if state.find_holder() in rank_ids else list_threads() - rank_ids - own_ids
         bystander_ids = {other for other in other_ids if self._is_bystander(other, stacks.get(other), frame)}
         helpers = {other: read_state(other) for other in other_ids - bystander_ids}  # these might still end the wait
         states = helpers | {wait.activity.thread_id: state}
         if states != wait.states or not all(helper.is_blocked for helper in helpers.values()):
-            wait.hopeless_ticks = 0
+            wait.hopeless_ticks = 0  # one of these threads has run since the last check, or can still run
         # A bystander that computes, or writes to a full pipe, may hold the lock of an import or of standard output.
         elif not any(read_state(bystander).call in ("running", "write") for bystander in bystander_ids):
             wait.hopeless_ticks += 1
@@ -174,11 +176,12 @@ class Watchdog:
     def _describe_wait(self, wait: _Wait, stacks: dict[int, FrameType]) -> str:
         """Return a phrase that says where a rank waits, and which suspended rank probably holds the lock."""
         frame = stacks.get(wait.activity.thread_id)
-        if not is_taking_lock(frame):  # it may wait for a thread that needs the lock, such as one that evaluates
-            frame = next(filter(is_taking_lock, map(stacks.get, wait.states)), frame)
+        if not is_taking_lock(frame):  # the rank may wait for a thread that needs the lock, so describe that thread
+            involved_frames = map(stacks.get, wait.states)
+            frame = next(filter(is_taking_lock, involved_frames), frame)
         suspended = frames(rank for rank in self._engine.activities if rank is not wait.activity)
         holder_id = wait.state.find_holder()
         holders = ((rank.name, code_place(stack)) for rank, stack in suspended.items() if rank.thread_id == holder_id)
-        suspect = next(holders, None) or find_suspect(frame, suspended)
+        suspect = next(holders, None) or find_suspect(frame, suspended)  # a name and a place in the code, or None
         meanwhile = "all other ranks are suspended" if suspect is None else f"{suspect[0]} is suspended{suspect[1]}"
         return f"{describe_place(frame)}, where it waits for a real lock or a thread while {meanwhile}"
