@@ -159,7 +159,7 @@ class RankProcess:
     def _read_place(self, known_bytes: int) -> CodePlace | None:
         """Return the innermost line of the user's code in the last stack written after the first `known_bytes`."""
         text = os.pread(self._stacks, 2**16, known_bytes).decode(errors="replace")
-        last = text.rpartition("Stack (most recent call first)")[2]  # faulthandler's header of a Python stack
+        last = text.rpartition("Stack (most recent call first)")[2]  # Python 3.14 adds a C stack trace after it
         stack = re.findall(r'^  File "(.+)", line (\d+) in ', last, re.M)
         return next((CodePlace(path, int(line)) for path, line in stack if is_the_users(path)), None)
 

@@ -153,7 +153,8 @@ def passed_on() -> dict[str, Callable[..., Any]]:
 class TCPStore(RankStore):
     """Replaces torch's class of the same name, without a socket.
 
-    The port alone says which store is meant. That of MASTER_PORT is there from the start, as under torchrun.
+    All simulated hosts have this machine's names, so the port alone says which store is meant. That of MASTER_PORT is
+    there from the start, as under torchrun.
 
     Args:
         store: the rank's default store. The other arguments are torch's.
