@@ -82,7 +82,7 @@ class Exchange:
         """Return the global ranks that have not arrived by `by_s`."""
         parts = zip(self.ranks, self.parts, strict=True)
         limit_s = min(by_s, _LATEST_FINITE_S)  # a part that has not arrived has `arrived_s` = inf, which must exceed it
-        return [rank for rank, part in parts if part is None or part.arrived_s > limit_s]
+        return [rank for rank, part in parts if part is None or not part.arrived_s <= limit_s]  # also for NaN
 
     def unended(self) -> list[int]:
         """Return the global ranks whose part has not ended."""
