@@ -63,8 +63,7 @@ class SearchServer(Stateful):
                 if dead is not None:
                     self._present.remove(dead)
                     if dead in self._running:
-                        job, _, _ = self._running.pop(dead)
-                        self._lost.append(job)
+                        self._lost.append(self._running.pop(dead)[0])  # keeps the job, and drops the model's buffer
                 self._assign_jobs()
             self._workers.close()
         self._record_conclusions(settings)
