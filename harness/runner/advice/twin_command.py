@@ -99,7 +99,7 @@ def _list_machine_settings(hardware: Hardware) -> list[str]:
     """Return the twin's option `hardware=...`, and then its settings; [] if the workers are not on local cores."""
     if isinstance(hardware, RealMachine):
         transport = [] if hardware.transport == "auto" else [f"hardware.transport={hardware.transport}"]
-        return [f"hardware={TWIN}", *transport, *_list_socket_settings(hardware)]
+        return [f"hardware={TWIN}", *transport, *_list_seat_settings(hardware)]
     if isinstance(hardware, LinkedHosts):
         links = (f"hardware.network.{name}={value}" for name, value in asdict(hardware.network).items())
         return ["hardware=sim_netns4", *links]
@@ -113,7 +113,7 @@ def _is_on_one_host(hardware: Torchrun) -> bool:
     return world is not None and hardware.ranks_on_this_host >= world.size
 
 
-def _list_socket_settings(machine: RealMachine) -> Iterator[str]:
+def _list_seat_settings(machine: RealMachine) -> Iterator[str]:
     """Yield the overrides by which `sim_here`, the twin of `hardware=cpu`, gets a machine's sockets and policies."""
     topology = machine.topology
     # State the sockets if they differ from this host's, or if workers fill one socket before the next. Under a CPU
