@@ -62,7 +62,7 @@ class Messages:
     def post(self, sends: bool, tensor: torch.Tensor, peer: int | None, tag: int) -> dist.Work:
         """Begin to send or to receive."""
         end_kernel(tensor)
-        return self.post_on(sends, tensor, peer, tag, self._choose_route(tensor, peer, tag), joins=bool(self._batch))
+        return self.post_on(sends, tensor, peer, tag, self._choose_route(tensor, peer, tag), bool(self._batch))
 
     def post_on(
         self, sends: bool, tensor: torch.Tensor, peer: int | None, tag: int, route: Route, joins: bool
