@@ -46,7 +46,7 @@ def run_as_on_macos(*arguments):
 @pytest.mark.slow
 def test_the_run_of_make_run_trains_unpinned_on_one_node_with_a_note(tmp_path):
     words = (ROOT / "Makefile").read_text().partition("ARGS ?= ")[2].splitlines()[0].split()
-    words += ["problem.synthetic_tokens=20000", *SHORT]
+    words += ["problem.samples=500", *SHORT]
     said = run_as_on_macos("run.py", *words, f"runs_dir={tmp_path}", f"hydra.run.dir={tmp_path}/run")
     assert OFF_LINUX in said and "virtual sockets" not in said
     manifest = json.loads((tmp_path / "run/manifest.json").read_text())
