@@ -80,7 +80,7 @@ def _build_rows(arrays: Arrays, num_features: int) -> SparseRows:
 
 
 def _parse(path: Path, dtype: torch.dtype, normalize: bool) -> Arrays:
-    """Parse labels and rows, with feature indices as in the file. `ends` holds the smallest and the largest index."""
+    """Parse labels and rows, with feature indices as in the file. "ends" has the smallest and the largest index."""
     arrays = _parse_text(path)
     smallest, largest = arrays["indices"].min(), arrays["indices"].max()
     rows = _build_rows(arrays, num_features=int(largest) + 1)

@@ -75,7 +75,7 @@ def _add_workers(attempt: Attempt, simulation: Simulation, proxies: Sequence[Pro
         sent_bytes = bytes_by_step[-1] - bytes_by_step[0] if len(bytes_by_step) > 1 else whole_bytes
         comm_s = max(0.0, split.exposed_s)  # rounding can make these two negative
         idle_s = max(0.0, split.idle_s)
-        peaks = {name: proxy.told.get(name) for name in ("peak_bytes", "device_peak_bytes")}
+        peaks: dict[str, Any] = {name: proxy.told.get(name) for name in ("peak_bytes", "device_peak_bytes")}
         report = WorkerReport(place.rank, until_s - begin_s, split.compute_s, comm_s, idle_s, sent_bytes, **peaks)
         attempt.workers.append(report)
     hidden_s = sum(split.hidden_s for split in splits)  # communication during computing; the rest is exposed

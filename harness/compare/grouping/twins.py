@@ -89,7 +89,7 @@ def _pair_cells(
 
 
 def _collect_cell_ids(pairs: Sequence[Twins]) -> set[int]:
-    ids = set()
+    ids: set[int] = set()
     for pair in pairs:
         ids.update(map(id, pair.cells))
     return ids

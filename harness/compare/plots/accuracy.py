@@ -131,7 +131,7 @@ def _is_undisturbed(look: Look) -> bool:
 
 def _select_cells(table: Table, shown: Sequence[Look]) -> Selection:
     """Return the selection of both cells of each drawn pair, with the reason why each other cell is left out."""
-    shown_ids = set()
+    shown_ids: set[int] = set()
     for look in shown:
         shown_ids.update(map(id, look.row.twins.cells))
 

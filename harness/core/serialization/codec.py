@@ -23,7 +23,7 @@ from harness.errors import WorkerFailed
 _LENGTH = struct.Struct("<q")
 _SCALARS = {type(None), bool, int, float, str}
 _SEQUENCES: dict[str, Any] = {kind.__name__: kind for kind in (torch.Size, list, tuple, set, frozenset)}
-_CONSTANTS = {
+_CONSTANTS: dict[str, Any] = {
     str(constant): constant for constant in vars(torch).values() if isinstance(constant, torch.dtype | torch.layout)
 }
 
