@@ -1,6 +1,10 @@
 """Times collectives when a few simulated ranks represent all, including the traffic of sibling groups.
 
-`symmetry.py` defines translations, classes and siblings. A plan and its siblings are solved in one of two ways:
+`symmetry.py` defines translations, classes and siblings. Take two pipeline stages with four replicas, on hosts with two
+ranks each. The classes are the ranks 0 to 3 and 4 to 7, of which 0 and 4 are simulated. Translation 1 moves rank 0 to 1
+and rank 4 to 5. So the group [0, 4] has the siblings [1, 5], [2, 6] and [3, 7], which load the links at the same time.
+
+A plan and its siblings are solved in one of two ways:
 
 - If the translations that map hosts to hosts also map these plans to themselves, one transfer is solved for all
   symmetric ones (`quotient.py`), together with whatever else is in flight.
@@ -12,8 +16,9 @@ If the ranks of a class do not end together, the one that ends last sets the pac
 involves all ranks, since each then waits for the last one. Otherwise the run is too slow by at most the sum of the
 *spreads* between the first and the last ends, which must be negligible. `_judge` records them, and `verdict` decides.
 
-Siblings have the same *colour* if their ranks are symmetric even when hosts must stay whole. A colour is stored as the
-bytes of a mask over the translations, which is true for those that move the simulated rank into one of these siblings.
+Siblings have the same *colour* if a translation that keeps hosts whole moves one to the other. In the example, only the
+translations 0 and 2 do, so [0, 4] and [2, 6] have one colour, and [1, 5] and [3, 7] another. A colour is stored as the
+bytes of a mask of the translations that move the simulated rank into its siblings: [1, 0, 1, 0] and [0, 1, 0, 1].
 """
 
 from collections import defaultdict
@@ -44,7 +49,8 @@ class _Prepared:
 
     Args:
         ends: for each class of the group and each translation, the index under which the solver reports the end of
-            that rank, shape (classes, translations). Ranks that are solved as one have the same index.
+            that rank, shape (classes, translations). Ranks that are solved as one have the same index. The module's
+            example has [[0, 1, 0, 1], [2, 3, 2, 3]], so that `owners` is [0, 0, 1, 1], and `counts` is [2, 2].
         links: the links that are used. Of symmetric links, only the first is listed.
         colours: each colour of the siblings, with the links that its siblings use.
         program: the program of the ranks that represent all; None if all siblings are solved beforehand.
@@ -85,11 +91,12 @@ class CollapsedLinks:
         self._network = network
         self._engine = engine
         self._env = engine.env
-        self._symmetry = symmetry
+        self._symmetry = symmetry  # all translations of the mesh; they decide which ranks are simulated
         self._hosts = network.hosts(symmetry.num_ranks)
         self._sites = network.sites(symmetry.num_ranks)
         self._across_hosts = keeping(symmetry, self._hosts, self._sites)  # the translations that keep hosts whole
-        self._fine = self._across_hosts  # the translations by which plans are reduced; `rotate` adds more
+        # Plans are reduced by these translations. Being fewer, they divide the ranks into finer classes. See `rotate`.
+        self._fine = self._across_hosts
         self._links = Links(network, engine, symmetry.num_ranks)
         self._wires = network.wires(symmetry.num_ranks)
         self._kinds = LinkKinds(self._wires, self._wires.bandwidth_bytes_per_s)
@@ -163,10 +170,14 @@ class CollapsedLinks:
         """Return why the ranks simulated do not show the time of all ranks; empty if they do."""
         if not self._has_subgroups or self._all_spreads_s <= _NEGLIGIBLE * (self._env.now - self._together_s):
             return ""
+        # Siblings without the leader do not wait for it, so in truth they may begin earlier than here. If they share a
+        # link with its siblings, they may then delay it. So of two such colours, a leader must be in both or neither.
         leaders = self._leaders.copy()
         for (colour, links), (other_colour, other_links) in combinations(self._colours.items(), 2):
-            if (links & other_links).any():  # a group without the leader may begin earlier and delay it
-                leaders &= np.frombuffer(colour, bool) == np.frombuffer(other_colour, bool)  # in both, or in neither
+            if (links & other_links).any():
+                is_in_colour = np.frombuffer(colour, bool)  # like `leaders`, it has a flag for each translation
+                is_in_other_colour = np.frombuffer(other_colour, bool)
+                leaders &= is_in_colour == is_in_other_colour
         if leaders.any():
             return ""
         spread = f"ranks that do the same work end exchanges up to {self._spread_s:.2g} s apart"
@@ -184,6 +195,7 @@ class CollapsedLinks:
         return self._prepared[key]
 
     def _list_translations(self, devices: np.ndarray) -> np.ndarray:
+        """Return a message's two ranks under each translation. Unlike siblings, such pairs may overlap."""
         return self._symmetry.translated(devices[None, :], np.arange(self._symmetry.size)[:, None])
 
     def _check_hosts(self, siblings: np.ndarray) -> None:
@@ -201,7 +213,8 @@ class CollapsedLinks:
         """Reduce a plan so that one transfer stands for all symmetric ones. If that fails, solve all its siblings."""
         classes = self._symmetry.classes[devices]
         simulated = devices[classes == devices]
-        ranks_by_class = self._symmetry.translated(simulated[:, None], np.arange(self._symmetry.size)[None, :])
+        translations = np.arange(self._symmetry.size)
+        ranks_by_class = self._symmetry.translated(simulated[:, None], translations[None, :])  # (classes, translations)
         reduced = quotient(plan, siblings, self._fine.cut_for(devices), self._wires, self._kinds)
         if reduced is None:
             self._check_rotation(plan, devices, siblings)
@@ -211,7 +224,8 @@ class CollapsedLinks:
             """Return the links over which these global ranks send."""
             return _find_used_links(reduced.program, np.isin(reduced.ranks, self._fine.classes[ranks]))
 
-        ends = np.searchsorted(reduced.ranks, self._fine.classes[ranks_by_class])
+        solved_ranks = self._fine.classes[ranks_by_class]  # each rank is replaced by the one that is solved for it
+        ends = np.searchsorted(reduced.ranks, solved_ranks)
         colours = self._find_colours(siblings, ranks_by_class[0], find_links)
         return _Prepared(ends, reduced.links, colours, reduced.program)
 
