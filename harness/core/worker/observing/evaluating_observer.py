@@ -32,6 +32,8 @@ from harness.state.building import changed_buffers
 class EvaluatingObserver(Observer):
     """Counts one worker's samples and updates, and joins the other workers for each evaluation.
 
+    An evaluation at a *milestone* becomes a row of the run's history. One at a *probe* only locates the target.
+
     Args:
         check_model: raises an error if the trained model would be wrong. It is called before the final model is saved.
     """
@@ -82,6 +84,7 @@ class EvaluatingObserver(Observer):
         place.barrier(place.num_workers)
         # The stamp is an observation with the time and the counts, but with no parameters. It gets the metrics below.
         stamp = Observation(place.clock.now(), time.perf_counter(), self.samples, self.updates, torch.empty(0))
+        stamp = replace(stamp, is_probe=milestone is None)  # what metrics log at a mere probe is discarded
         with place.clock.paused(), torch.no_grad(), suppress(Abandoned):  # raised if the run is asked to stop
             if place.rank == 0:
                 stamp = replace(stamp, sent_bytes=self.sent.read_bytes(member=None))  # the bytes of all ranks

@@ -173,3 +173,13 @@ def test_an_agents_nested_parameters_become_settings(monkeypatch):
     assert "Adam" in composed.algorithm.optimizer._target_ and composed.budget.observations > 1
     del given["algorithm"]["optimizer"]
     assert {group: {key: composed[group][key] for key in given[group]} for group in given} == given
+
+
+@pytest.mark.slow
+def test_what_a_metric_logs_at_a_probe_on_the_workers_is_discarded(project):
+    target = ["target.loss=0.001", "budget.epochs=8", "baseline=none", "tracking=files", "evaluate_on=workers"]
+    run(project, *SMALL, "hardware=cpu", METRIC, *target, "hydra.run.dir=runs/one")
+    record = Record(project / "runs/one")
+    evaluated = {row["progress/sample"] for row in record.rows()}
+    assert {row["progress/sample"] for row in record.probes()} - evaluated
+    assert {int(file.stem) for file in (project / "runs/one/logged").glob("*.json")} == evaluated
