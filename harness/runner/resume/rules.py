@@ -49,32 +49,39 @@ class Resume:
 
     @cached_property
     def changes(self) -> list[Change]:
-        """All settings that differ from the stored run's. A setting that only one side has counts if it was typed."""
+        """All settings that differ from the stored run's: those of the hardware's choice first, then all others."""
         manifest = self.manifest
         info = self.info
-        setup = self.setup
-        # A manifest's first three tags name the algorithm, the hardware and the problem.
-        then = {key: manifest[key] for key in ("num_workers", "kind")} | {"hardware": manifest["tags"][1]}
-        now = {"num_workers": info.num_workers, "kind": info.kind, "hardware": setup.choices["hardware"]}
-        placement_changes = list(differences(then, now))
-        typed = Typed(setup, manifest)
-        config = plain(info.config)
-        # `placement_changes` has the number of workers already. Other hardware is one change, whatever its settings.
-        replaced = ("hardware.",) if then["hardware"] != now["hardware"] else ("hardware.num_workers",)
-        classes = [{"_target_": settings["algorithm"].get("_target_")} for settings in (manifest["config"], config)]
-        is_other_algorithm = any(differences(classes[0], classes[1]))
+        old_hardware = manifest["tags"][1]  # the first three tags name the algorithm, the hardware and the problem
+        new_hardware = self.setup.choices["hardware"]
+        old_placement = {"num_workers": manifest["num_workers"], "kind": manifest["kind"], "hardware": old_hardware}
+        new_placement = {"num_workers": info.num_workers, "kind": info.kind, "hardware": new_hardware}
+        placement_changes = list(differences(old_placement, new_placement))
+        # Those changes have the number of workers already. Other hardware is one change, whatever its settings.
+        listed_prefix = "hardware." if old_hardware != new_hardware else "hardware.num_workers"
+        return placement_changes + self._list_config_changes(("resume", "checkpoint.resume_from", listed_prefix))
 
-        def is_real_change(key: str, old: Any, new: Any) -> bool:
-            if has_setting(manifest["config"], key) and has_setting(config, key):
-                return True
-            if is_other_algorithm and key.startswith("algorithm."):  # only one of the two algorithms has this setting
-                return _find_algorithm_field(key) not in LAYOUT and not (_is_off(old) and _is_off(new))
-            return typed.covers(key) and not _is_default(setup, key)
-
-        left_out = ("resume", "checkpoint.resume_from", *replaced)
-        config_changes = differences(manifest["config"], config)
-        candidates = [(key, old, new) for key, old, new in config_changes if not key.startswith(left_out)]
-        return placement_changes + [change for change in candidates if is_real_change(*change)]
+    def _list_config_changes(self, ignored_prefixes: tuple[str, ...]) -> list[Change]:
+        """Return the changes from the stored config to the new one. Not every setting that only one has is a change."""
+        typed_settings = Typed(self.setup, self.manifest)
+        old_config = self.manifest["config"]
+        new_config = plain(self.info.config)
+        old_class = {"_target_": old_config["algorithm"].get("_target_")}
+        new_class = {"_target_": new_config["algorithm"].get("_target_")}
+        is_other_algorithm = any(differences(old_class, new_class))
+        changes = []
+        for key, old, new in differences(old_config, new_config):
+            if key.startswith(ignored_prefixes):
+                continue
+            if has_setting(old_config, key) and has_setting(new_config, key):
+                is_change = True
+            elif is_other_algorithm and key.startswith("algorithm."):  # only one of the two algorithms has this setting
+                is_change = _find_algorithm_field(key) not in LAYOUT and not (_is_off(old) and _is_off(new))
+            else:  # only one config has this setting, so it counts only if the user has typed a value for it now
+                is_change = typed_settings.covers(key) and not _is_default(self.setup, key)
+            if is_change:
+                changes.append((key, old, new))
+        return changes
 
     @cached_property
     def moving(self) -> list[Change]:
@@ -123,7 +130,10 @@ class Resume:
 
     @cached_property
     def asked(self) -> int | None:
-        """The number in `checkpoint.resume_from`; None if it is unset, or a repeated command has gone back already."""
+        """The number of the checkpoint that `checkpoint.resume_from` asks to go back to, or None.
+
+        If the same command was interrupted and is run again, it must not go back a second time and lose its progress.
+        """
         has_ended = self.status in ("finished", "diverged")
         number = self.setup.settings.checkpoint.resume_from
         earlier_number = self.manifest["config"].get("checkpoint", {}).get("resume_from")
@@ -148,7 +158,8 @@ class Resume:
             return matches[0]
         if self.limits and checkpoints:  # refuse a new budget that the run has spent already
             last = checkpoints[-1]
-            if not self._has_budget_after(last) or usable[-1:] != candidates[-1:]:
+            is_last_usable_spent = bool(usable) and usable[-1] not in candidates
+            if not self._has_budget_after(last) or is_last_usable_spent:
                 key, _, new = self.limits[0]
                 done = f"{last.samples / size:.4g} epochs, {last.updates} steps and {last.spent.total_s:.4g} s"
                 fix = "raise each limit that it has reached, or set it to null"
@@ -164,12 +175,14 @@ class Resume:
 
     def check(self) -> None:
         """Refuse settings that a resume cannot change, and a run that has ended and would only repeat itself."""
-        free = [*self.moving, *self.limits]
+        allowed = [*self.moving, *self.limits]
         for key, old, new in self.changes:
-            is_fixed = key.partition(".")[0] in KEPT or key == "weights.load"
-            is_fixed |= key == "loader.seed_by" and old is not None
-            is_free = (key, old, new) in free or _find_algorithm_field(key) in STEERING or key == "budget.observations"
-            if is_fixed and not is_free:
+            group = key.partition(".")[0]  # `KEPT` has the groups that define the training, such as `problem`
+            changes_augmentation = key == "loader.seed_by" and old is not None
+            changes_training = group in KEPT or key == "weights.load" or changes_augmentation
+            is_steering = _find_algorithm_field(key) in STEERING
+            is_allowed = (key, old, new) in allowed or is_steering or key == "budget.observations"
+            if changes_training and not is_allowed:
                 raise self._make_refusal((key, old, new), "how the run trains")
         if self.setup.algorithm.plans_by_budget and (planned := [*self.limits, *self.steering]):
             raise self._make_refusal(planned[0], f"the plan of algorithm={self.setup.choices['algorithm']}")
