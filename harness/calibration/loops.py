@@ -116,7 +116,7 @@ def seconds(machine: Hardware, loops: Mapping[str, Loop], length: Length | None 
     is_real = machine.kind == "real"
     length = length or (REAL if is_real else SIMULATED)
     algorithm = Loops(learning_rate=1.0, batch_size=BATCH, loops=loops, length=length, is_probed=is_real)
-    metrics = twins.measured(machine, algorithm, twins.small_network(hidden_layers=0, units=1), samples=ENDLESS)
+    metrics = twins.measured(machine, algorithm, twins.small_network(hidden_layers=0, units=1), ENDLESS)
     blocks = product(range(length.blocks), loops)  # in the order of running: each case's block 0, then each one's next
     blocks_s = [metrics[f"{case}, block {block}_mean"] for block, case in blocks]
     if is_real:
