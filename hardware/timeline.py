@@ -121,7 +121,8 @@ def write(path: Path, clock: str, workers: Mapping[int, WorkerTimeline]) -> Writ
     slices = [event for event in slices if event["ts"] < until_ns]
     _connect_exchanges(slices)
     for event in slices:
-        event["ts"], event["dur"] = microseconds(event["ts"]), microseconds(event["dur"])
+        event["ts"] = microseconds(event["ts"])
+        event["dur"] = microseconds(event["dur"])
     save(path, [*names, *slices, *_mark_end(until_ns, slices)], clock=clock)
     return Written(len(slices), until_ns / 1e9)
 

@@ -90,7 +90,8 @@ class _CrossEntropy(torch.autograd.Function):
         target_logits = shifted.gather(1, targets)
         total = shifted.exp_().sum(1, keepdim=True)
         if split:
-            target_logits, total = split.sum(target_logits), split.sum(total)
+            target_logits = split.sum(target_logits)
+            total = split.sum(total)
         ctx.save_for_backward(shifted.div_(total))  # `exp_` and `div_` have turned it into the softmax, in place
         return total.log() - target_logits
 

@@ -273,7 +273,8 @@ def interleaved(cpus: Pair, cases: Sequence[tuple[int, bool, bool]]) -> np.ndarr
     sizes, shared, atomic = (np.array(column) for column in zip(*cases, strict=True))
     models = np.zeros((len(cases), 2, sizes.max() * NUMBERS_PER_LINE), np.float32)  # a model for each case and core
     shape = (len(cases), ROUNDS // IN_A_ROW, IN_A_ROW)  # (cases, passes, rounds)
-    flags, times = np.zeros((*shape[:2], 1), np.int64), np.zeros((2, *shape, 2))
+    flags = np.zeros((*shape[:2], 1), np.int64)
+    times = np.zeros((2, *shape, 2))
     bodies = []
     for core_index in range(2):
         coordinates = np.stack([_draw_coordinates(lines, core_index) for lines in sizes]).reshape(*shape, -1)

@@ -82,7 +82,8 @@ def _build_rows(arrays: Arrays, num_features: int) -> SparseRows:
 def _parse(path: Path, dtype: torch.dtype, normalize: bool) -> Arrays:
     """Parse labels and rows, with feature indices as in the file. "ends" has the smallest and the largest index."""
     arrays = _parse_text(path)
-    smallest, largest = arrays["indices"].min(), arrays["indices"].max()
+    smallest = arrays["indices"].min()
+    largest = arrays["indices"].max()
     rows = _build_rows(arrays, num_features=int(largest) + 1)
     rows = rows.normalized(dtype) if normalize else rows.to(dtype)
     # Copy the values into NumPy's memory. Its huge pages make training as fast as in later runs, which load the cache.

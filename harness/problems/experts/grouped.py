@@ -110,7 +110,8 @@ def _add_bias(
     if has_values(rows):
         terms = biases[experts].to(rows.dtype)
         return rows + (terms if factors is None else terms * factors)
-    terms, by_expert = biases[:, None].to(rows.dtype), (len(biases), -1)  # a fused kernel does not copy the biases
+    terms = biases[:, None].to(rows.dtype)  # a fused kernel does not copy the biases
+    by_expert = (len(biases), -1)
     terms = terms if factors is None else terms * factors.unflatten(0, by_expert)
     return (rows.unflatten(0, by_expert) + terms).flatten(0, 1)
 

@@ -64,7 +64,8 @@ def once_a_host(key: str, build: Callable[[], nn.Module], owner: object) -> nn.M
 
 def _offer_model(address: str, build: Callable[[], nn.Module], owner: object) -> None:
     """Build the model and serve its file at an address, unless another process has bound that address."""
-    listener, file = socket.socket(socket.AF_UNIX), tempfile.TemporaryFile()  # noqa: SIM115 - `_serve_file` closes them
+    listener = socket.socket(socket.AF_UNIX)
+    file = tempfile.TemporaryFile()  # noqa: SIM115 - `_serve_file` closes both
     try:
         listener.bind(address)
         listener.listen(socket.SOMAXCONN)

@@ -80,7 +80,8 @@ class Traffic:
         region = next(region for region in self.regions if region.begin <= lowest and highest <= region.end)
         if region is elsewhere and not self.makes_pointers:  # the access spans several arguments, or is out of bounds
             return self._touch_inside(addresses, mask, size, writes)
-        region.lowest, region.highest = min(region.lowest, lowest), max(region.highest, highest)
+        region.lowest = min(region.lowest, lowest)
+        region.highest = max(region.highest, highest)
         region.read_bytes += 0 if writes else active.size * size
         region.written_bytes += active.size * size if writes else 0
         return region, mask
