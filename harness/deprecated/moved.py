@@ -441,6 +441,7 @@ MOVED = {
     "hardware.simulated.devices.mixed:keeps_kinds": "hardware.simulated.prediction.collapse.choice:keeps_kinds",
     "hardware.simulated.devices.pace": "hardware.simulated.costs.pace",
     "hardware.simulated.engine.engine:STACK_BYTES": "hardware.simulated.engine.own_process:STACK_BYTES",
+    "hardware.simulated.engine.own_process:old_objects_at_rest": "harness.environment.importing:old_objects_at_rest",
     "hardware.simulated.engine:*": "hardware.simulated.engine.engine",
     "hardware.simulated.exchange": "hardware.simulated.communication.exchange",
     "hardware.simulated.execution.pause": "hardware.simulated.engine.pause",
