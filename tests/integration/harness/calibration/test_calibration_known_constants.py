@@ -55,9 +55,10 @@ def test_communication_is_measured_among_pairs_of_workers(cores, crews):
 
 
 @pytest.mark.slow
-def test_per_operator_costs_are_fitted():
+@pytest.mark.parametrize("efficiency", [1.8, 0.3])  # convolutions outrun matmuls on some processors of AMD
+def test_per_operator_costs_are_fitted(efficiency):
     passes = operator_calls.recorded()
-    known = {"operator_launch_s.convolution": 2e-5, "operator_efficiency.convolution": 0.3}
+    known = {"operator_launch_s.convolution": 2e-5, "operator_efficiency.convolution": efficiency}
     known |= {"operator_byte_s.gelu": 2e-10, "operator_byte_s.mm": 1e-10}
     known |= {"operator_row_s.elementwise": 8e-9, "operator_row_s._log_softmax": 1e-7}
     core = twins.changed(MACHINE, known).compute
