@@ -4,10 +4,12 @@
 
 The hosts are network namespaces, which need root and iproute2. `tc tbf` limits their links to a rate that the
 calibration does not know. Two hosts are calibrated, and their twin is compared with 2, 4 and 8 hosts of `netns4`. These
-share this machine's cores and the twin's hosts do not, so choose a rate at which the links limit the runs.
+share this machine's cores and the twin's hosts do not, so choose a rate at which the links limit the runs. Two hosts
+are also compared under `hardware=torchrun`, where the snapshots for evaluations cross the link. All runs have the
+default evaluations.
 
 Each error is the simulated time of an epoch, divided by the median of the real runs, minus one. The winner is the
-algorithm with the shortest epoch. A rate takes about 15 minutes.
+algorithm with the shortest epoch. A rate takes about 20 minutes.
 """
 
 import argparse
@@ -16,6 +18,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Sequence
+from itertools import cycle
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -46,16 +49,17 @@ DEEP_MODELS = {
     "digits_mlp": ["problem.hidden_sizes=[96,96,96,96,96,96,96]"],
     "mnist1d": ["problem.layers=7", "problem.samples=1024"],
 }
+WITH_SERVER = ("federated", "synchronous server", "asynchronous server")  # the server has a further host
 HOSTS = (2, 4, 8)
-QUIET = ("baseline=none", "tracking=files", "budget.observations=1", "target.loss=null", "weights.save=false")
+QUIET = ("baseline=none", "tracking=files", "target.loss=null", "weights.save=false")
 
 
 def run_on_hosts(hosts: Sequence[str], folder: Path, *arguments: str) -> None:
-    """Run a command of `twinclock` as one rank in each of two network namespaces, on a core of its own."""
-    world = {"WORLD_SIZE": "2", "LOCAL_WORLD_SIZE": "1", "LOCAL_RANK": "0"}
+    """Run a command of `twinclock` as one rank in each network namespace. The ranks take the cores in turn."""
+    world = {"WORLD_SIZE": str(len(hosts)), "LOCAL_WORLD_SIZE": "1", "LOCAL_RANK": "0"}
     world |= {"MASTER_ADDR": address(0), "MASTER_PORT": "29500"}
     processes = []
-    for rank, (host, cpu) in enumerate(zip(hosts, sorted(allowed_cpus())[:2], strict=True)):
+    for rank, (host, cpu) in enumerate(zip(hosts, cycle(sorted(allowed_cpus())))):
         command = ["nsenter", f"--net={host}", "taskset", "--cpu-list", str(cpu), str(SCRIPT), *arguments]
         environment = os.environ | world | {"RANK": str(rank)}
         processes.append(subprocess.Popen(command, cwd=folder, env=environment, stdout=sys.stderr))
@@ -78,19 +82,32 @@ def time_epochs(folder: Path, settings: Sequence[str]) -> list[float]:
     return times_s
 
 
+def time_epoch_under_torchrun(folder: Path, settings: Sequence[str], num_hosts: int, bytes_per_s: float) -> float:
+    """Return the time of an epoch of two workers, if each host starts its own rank."""
+    with connected(num_hosts, Links(0.0, bytes_per_s)) as hosts, TemporaryDirectory(dir=folder) as run:
+        workers = "hardware=torchrun", "hardware.num_workers=2"
+        run_on_hosts(hosts, folder, "run", *QUIET, *settings, *workers, f"hydra.run.dir={run}")
+        return json.loads(Path(run, "summary.json").read_text())["perf/time_per_epoch_s"]
+
+
 def measure_rate(bytes_per_s: float, overrides: Sequence[str], repeats: int, folder: Path) -> dict:
     """Calibrate two hosts whose link has this rate, and compare runs on more such hosts with those of the twin."""
     with connected(2, Links(0.0, bytes_per_s)) as hosts:
         run_on_hosts(hosts, folder, "calibrate", "cluster", "--name=lab", "--output=study")
     real = "hardware=netns4", f"hardware.network.bandwidth_bytes_per_s={bytes_per_s}"
     repeated_s: dict[str, list[list[float]]] = {name: [] for name in ALGORITHMS}
+    torchrun_s: dict[str, list[float]] = {name: [] for name in ALGORITHMS}
     for _ in range(repeats):
-        for name, settings in ALGORITHMS.items():
-            repeated_s[name].append(time_epochs(folder, [*settings.split(), *overrides, *real]))
+        for name, words in ALGORITHMS.items():
+            run_settings = [*words.split(), *overrides]
+            repeated_s[name].append(time_epochs(folder, [*run_settings, *real]))
+            num_hosts = 3 if name in WITH_SERVER else 2
+            torchrun_s[name].append(time_epoch_under_torchrun(folder, run_settings, num_hosts, bytes_per_s))
     twins = [time_epochs(folder, [*settings.split(), *overrides, "hardware=lab"]) for settings in ALGORITHMS.values()]
     twin_s = np.array(twins)  # (algorithms, hosts)
     real_s = np.median(list(repeated_s.values()), axis=1)  # (algorithms, hosts)
     errors = (twin_s / real_s - 1).round(3)
+    torchrun_errors = (twin_s[:, 0] / np.median(list(torchrun_s.values()), axis=1) - 1).round(3)
     names = list(ALGORITHMS)
     network = yaml.safe_load((folder / "study/hardware/lab.yaml").read_text())["network"]
     return {
@@ -98,6 +115,7 @@ def measure_rate(bytes_per_s: float, overrides: Sequence[str], repeats: int, fol
         "epoch_errors": dict(zip(names, errors.tolist(), strict=True)),
         "median_error": np.median(abs(errors)),
         "largest_error": max(errors.flat, key=abs),
+        "torchrun_errors": dict(zip(names, torchrun_errors.tolist(), strict=True)),
         "real_winners": [names[index] for index in real_s.argmin(axis=0)],
         "twin_winners": [names[index] for index in twin_s.argmin(axis=0)],
     }

@@ -1,11 +1,16 @@
 """A step through the harness, compared with the same step of a script that a user would start by torchrun.
 
-    python -m experiments.benchmarks.overhead [--busy]
+    python -m experiments.benchmarks.overhead [--busy | --split]
 
 Two processes train a perceptron on the digits, with the same sizes, batches and number of steps. Gradients are averaged
 by one all-reduce or by DistributedDataParallel. The harness and `overhead_script.py` take turns, and each pair gives a
-ratio of seconds per step. In both, the set-up and the first quarter of the steps are not timed. It takes about three
-minutes, and six with `--busy`, with which two other programs compute all the while.
+ratio of seconds per step. It takes about three minutes, and six with `--busy`, with which two other programs compute
+all the while.
+
+With `--split`, they train `mnist1d` with FSDP and with a pipeline instead, in about five minutes. The harness runs the
+commands of the README's sweep, and `overhead_split_script.py` uses `fully_shard` and `Schedule1F1B`.
+
+The harness is timed from its first step on, as users see it. The first steps of the scripts are not timed.
 """
 
 import argparse
@@ -18,13 +23,20 @@ import sys
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from types import ModuleType
+from typing import Any
 
+import torch
 from sklearn.datasets import load_digits
 
-from experiments.benchmarks import overhead_script
-from experiments.benchmarks.overhead_script import BATCH, CASES, PARTS, SIZES, WORKERS
+from experiments.benchmarks import overhead_script, overhead_split_script
+from experiments.benchmarks.commands import run_command
+from experiments.benchmarks.overhead_script import BATCH, CASES, SIZES, WORKERS
 from harness.core.program.program import Program
 from harness.environment.parent import die_with_parent
+from harness.problems.built_in.mnist1d import MNIST1D
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup
 from harness.runner.program.making import make_program
@@ -36,21 +48,26 @@ STEPS = dict(zip(SIZES, (800, 500, 80), strict=True))  # by the size of the mode
 BUSY_STEPS = dict(zip(SIZES, (400, 300, 60), strict=True))
 
 
-def script_s(steps: Mapping[str, int]) -> list[float]:
-    """Return the seconds of a step of each case under torchrun."""
+def run_under_torchrun(script: ModuleType, *arguments: object) -> Any:
+    """Run a script, and return the JSON value of its last line."""
     torchrun = [sys.executable, "-m", "torch.distributed.run", "--standalone", f"--nproc-per-node={WORKERS}"]
-    command = [*torchrun, "--local-addr=127.0.0.1", "-m", overhead_script.__name__, *map(str, steps.values())]
+    command = [*torchrun, "--local-addr=127.0.0.1", "-m", script.__name__, *map(str, arguments)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode:
         sys.exit(done.stderr)
     return json.loads(done.stdout.splitlines()[-1])
 
 
+def script_s(steps: Mapping[str, int]) -> list[float]:
+    """Return the seconds of a step of each case under torchrun."""
+    return run_under_torchrun(overhead_script, *steps.values())
+
+
 def setup(algorithm: str, hidden_sizes: list[int], steps: int) -> Setup:
     """Return a run of the harness with the same steps."""
     options = [f"algorithm={algorithm}", "hardware=cpu", f"hardware.num_workers={WORKERS}", "problem=digits_mlp"]
     sizes = f"problem.hidden_sizes=[{','.join(map(str, hidden_sizes))}]"
-    settings = [sizes, "problem.test_fraction=0.2", f"algorithm.batch_size={BATCH}", f"budget.observations={PARTS}"]
+    settings = [sizes, "problem.test_fraction=0.2", f"algorithm.batch_size={BATCH}"]
     epochs = steps * BATCH * WORKERS / (len(load_digits().target) * 4 // 5)  # 4/5 of the digits are for training
     config = composed([*options, *settings, f"budget.epochs={epochs!r}", "tracking=none"], as_hydra=True)
     return check_setup(build_setup(config))[0]
@@ -67,8 +84,8 @@ def harness_s(algorithm: str, size: str, steps: int) -> float:
     execution = run.machine.execute(make_program(run), lambda samples: None)
     if execution.failure is not None:
         raise execution.failure
-    first, *_, last = execution.observations  # the steps before the first observation are not timed
-    return (last.time_s - first.time_s) / (last.samples - first.samples) * BATCH * WORKERS
+    last = execution.observations[-1]
+    return last.time_s / last.samples * BATCH * WORKERS
 
 
 def measure(steps: Mapping[str, int]) -> dict[str, dict[str, float]]:
@@ -77,6 +94,32 @@ def measure(steps: Mapping[str, int]) -> dict[str, dict[str, float]]:
     for _ in range(PAIRS):
         for (algorithm, size), script_step_s in zip(CASES, script_s(steps), strict=True):
             pairs[f"{algorithm}, {size}"].append((harness_s(algorithm, size, steps[size]), script_step_s))
+    return {case: _summarize_pairs(case_pairs) for case, case_pairs in pairs.items()}
+
+
+def time_split_pair(algorithm: str, data_file: Path, folder: Path) -> tuple[float, float]:
+    """Return the seconds of a step of a command, and of the script with the same batches and number of steps."""
+    with TemporaryDirectory(dir=folder) as run:
+        settings = ["experiment=mnist1d", f"algorithm={algorithm}", f"hardware.num_workers={WORKERS}", "baseline=none"]
+        run_command([*settings, f"hydra.run.dir={run}"], folder)
+        summary = json.loads(Path(run, "summary.json").read_text())
+        chosen = json.loads(Path(run, "manifest.json").read_text())["config"]["algorithm"]
+    steps = summary["progress/update"]
+    sizes = chosen["batch_size"], chosen.get("micro_batches", 1), steps
+    return summary["time/run_s"] / steps, run_under_torchrun(overhead_split_script, data_file, algorithm, *sizes)
+
+
+def measure_split() -> dict[str, dict[str, float]]:
+    """Return medians over `PAIRS` pairs of FSDP and of a pipeline."""
+    problem = build_setup(composed(["problem=mnist1d", "tracking=none"], as_hydra=True)).problem
+    assert isinstance(problem, MNIST1D)
+    pairs: dict[str, list[tuple[float, float]]] = defaultdict(list)
+    with TemporaryDirectory() as folder:
+        data_file = Path(folder, "data.pt")
+        torch.save(problem.train, data_file)
+        for _ in range(PAIRS):
+            for algorithm in ("fsdp", "pipeline"):
+                pairs[f"{algorithm}, mnist1d"].append(time_split_pair(algorithm, data_file, Path(folder)))
     return {case: _summarize_pairs(case_pairs) for case, case_pairs in pairs.items()}
 
 
@@ -112,11 +155,18 @@ def _compute_forever() -> None:
 def main() -> None:
     """Print one JSON line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--busy", action="store_true", help="measure beside two programs that compute all the time")
-    is_busy = parser.parse_args().busy
-    with other_programs(2 if is_busy else 0):
-        figures = measure(BUSY_STEPS if is_busy else STEPS)
-    print(json.dumps({"benchmark": "overhead", "beside_others": is_busy, "pairs": PAIRS, **figures}))
+    choice = parser.add_mutually_exclusive_group()
+    choice.add_argument("--busy", action="store_true", help="measure beside two programs that compute all the time")
+    choice.add_argument("--split", action="store_true", help="measure FSDP and a pipeline")
+    arguments = parser.parse_args()
+    if arguments.split:
+        figures = measure_split()
+    elif arguments.busy:
+        with other_programs(2):
+            figures = measure(BUSY_STEPS)
+    else:
+        figures = measure(STEPS)
+    print(json.dumps({"benchmark": "overhead", "beside_others": arguments.busy, "pairs": PAIRS, **figures}))
 
 
 if __name__ == "__main__":
