@@ -101,6 +101,8 @@ class Case:
         """
         torch.set_num_threads(1)
         setup, _ = check_setup(build_setup(composed([*FIXED, *self.overrides, *overrides], as_hydra=True)))
+        if setup.num_workers == 1:  # such a case is the reference of the others
+            setup = replace(setup, hardware=setup.hardware.without_interleaving())
         outcome = execute_setup(setup, describe_run(setup, {}, None), "", Progress(Console(quiet=True)))
         is_expected = isinstance(outcome.failure, Diverged) or "predicted/peak_memory_bytes_max" in outcome.summary
         if outcome.failure is not None and not is_expected:

@@ -208,6 +208,15 @@ class Hardware(Component, ABC):
         """Return the same hardware with one worker and no parallelism, for the sequential baseline."""
         return replace(self, num_workers=1)
 
+    def without_interleaving(self) -> "Hardware":
+        """Return this hardware with the memory policy `first_touch` in place of `interleave`; `bind` stays.
+
+        Interleaving would put most pages of a single worker on other sockets, and so inflate every speedup over it.
+        """
+        is_interleaved = getattr(self, "memory_policy", None) == "interleave"
+        local: dict[str, Any] = {"memory_policy": "first_touch"}
+        return replace(self, **local) if is_interleaved else self
+
     def place_servers(self, first_server: int) -> "Hardware":
         """Return this hardware with the servers, the ranks from `first_server` on, at their configured site or rack."""
         return self

@@ -12,8 +12,8 @@ are simulated. One with 64 workers takes about five minutes. With one seed, all 
 run names in `twinclock show`. With seed 0, they are:
 
     algorithm   hardware       default   other problem
-    hogwild     sim_numa2      0.43      2.09
-    svrg        sim_numa2      0.37      none
+    hogwild     sim_numa2      0.30      2.1
+    svrg        sim_numa2      0.27      none
     ddp         sim_ethernet   0.28      1.78
     ddp         sim_wan        < 0.001   0.008, so runs that are this slow name no other problem
     pipeline    sim_dgx        0.19      none

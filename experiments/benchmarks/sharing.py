@@ -160,9 +160,10 @@ def problem_of(*settings: str) -> Problem:
 
 
 def hardware_of(name: str, workers: int, *overrides: str, config_dir: Path | None = None) -> Hardware:
-    """Return a hardware of conf/ with some settings changed."""
+    """Return a hardware of conf/ with some settings changed. One worker is a reference, and has local memory."""
     settings = [f"hardware={name}", *overrides, f"hardware.num_workers={workers}"]
-    return build(composed(settings, config_dir).hardware, "hardware")
+    hardware: Hardware = build(composed(settings, config_dir).hardware, "hardware")
+    return hardware.without_interleaving() if workers == 1 else hardware
 
 
 def in_turn(cases: dict[str, Case], trials: int = TRIALS) -> dict[str, list[float]]:

@@ -158,6 +158,12 @@ class Description(Hardware):
         return replace(self, network=self.network.place_servers(first_server))
 
     @override
+    def without_interleaving(self) -> Self:
+        if self.memory is None or self.memory.memory_policy != "interleave":
+            return self
+        return replace(self, memory=replace(self.memory, memory_policy="first_touch"))
+
+    @override
     def even(self) -> Self:
         steady_devices = {rank: replace(device, jitter="none") for rank, device in self.compute_from_rank.items()}
         steady = replace(self, compute=replace(self.compute, jitter="none"), compute_from_rank=steady_devices)

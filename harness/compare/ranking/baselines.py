@@ -3,7 +3,8 @@
 A run's own baseline has the run's learning rate, so a rate that harms the baseline would look like a speedup. The best
 setting reaches the target with the most seeds, and then in the shortest time by the geometric mean. Each run is
 compared with that setting's run of its own seed. If no setting reaches the target, the best one is that which gets
-closest in the time of the shortest run. A setting that blew up is never the best.
+closest in the time of the shortest run. A setting that blew up is never the best. Neither is one whose memory was
+interleaved over several NUMA nodes, if it has also run with local memory.
 
 Several commands may have timed the best setting (`timings.py`). A run then gets the timing of its own command.
 
@@ -290,9 +291,15 @@ def _choose_baseline(runs: Sequence[Run], recorded: Mapping[str, Run]) -> Baseli
     runs_by_setting: dict[tuple, list[Run]] = {}
     for run in number_versions(complete_runs(list_sequential_runs(runs, recorded))):
         runs_by_setting.setdefault(_identify_setting(run), []).append(run)
+    local_names = set()
+    for (name, _), setting_runs in runs_by_setting.items():
+        if _read_memory_policy(setting_runs[0]) == "first_touch":
+            local_names.add(name)
     names = set()
     cells = []
     for (name, _), setting_runs in runs_by_setting.items():
+        if name in local_names and _read_memory_policy(setting_runs[0]) == "interleave":
+            continue
         names.add(name)
         cell = _build_cell(setting_runs)
         if not cell.has_blown_up or cell.values(_TIME):
@@ -305,6 +312,15 @@ def _choose_baseline(runs: Sequence[Run], recorded: Mapping[str, Run]) -> Baseli
     is_from_recipe = any(run.summary.get(FROM_RECIPE) and _has_run(best, run.summary.get(ID)) for run in runs)
     originals = {run.own_baseline.algorithm for run in runs if run.own_baseline and not is_named(run)}
     return Baseline(best, max(len(names), len(originals)), _is_tuned(best, runs), is_from_recipe)
+
+
+def _read_memory_policy(run: Run) -> str | None:
+    """Return the policy that placed a run's memory on NUMA nodes; None if its machine had only one."""
+    hardware = run.config.get("hardware", {})
+    placement = hardware.get("memory") or hardware  # a simulation has these settings in its model of memory
+    cores = run.manifest.get("facts", {}).get("topology") or ()
+    num_nodes = placement.get("sockets") or len({core.get("node") for core in cores})
+    return placement.get("memory_policy") if num_nodes > 1 else None
 
 
 def _choose_closest(cells: Sequence[Cell]) -> Cell:

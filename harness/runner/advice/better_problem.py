@@ -6,8 +6,7 @@ In this file, `throughput` is the run's throughput divided by that of its baseli
 """
 
 from algorithms.hogwild import Hogwild
-from hardware.real.machine import RealMachine
-from harness.runner.advice.remedies import REPLICAS
+from harness.runner.advice.remedies import REPLICAS, count_sockets, suggest_local_data
 from harness.runner.baselines.setups import FOUND
 from harness.runner.defaults.notes import has_default_problem
 from harness.runner.setup import Setup
@@ -83,7 +82,7 @@ def _can_gain(setup: Setup, throughput: float) -> bool:
 
 
 def _suggest_socket_replicas(setup: Setup) -> list[str]:
-    """Return the overrides for one model replica per socket, if default Hogwild runs on two sockets; else [].
+    """Return the overrides for a replica and a shard of the data per socket, if default Hogwild has two; else [].
 
     With three or four replicas the loss blows up. docs/guides/hogwild.md has the speedups for 2 to 128 workers.
     """
@@ -92,17 +91,9 @@ def _suggest_socket_replicas(setup: Setup) -> list[str]:
     has_changes = any(override.lstrip("+~").startswith(prefixes) for override in setup.invocation.overrides)
     if not isinstance(algorithm, Hogwild) or setup.choices["algorithm"] != "hogwild" or has_changes:
         return []
-    if not algorithm.releases_gil(setup.problem) or _count_sockets(setup) != REPLICAS:
+    if not algorithm.releases_gil(setup.problem) or count_sockets(setup) != REPLICAS:
         return []
     overrides = ["algorithm.sharing=replica_per_node"]
     if algorithm.merge_every * setup.num_workers > UNMERGED_SAMPLES:
         overrides.append(f"algorithm.merge_every={UNMERGED_SAMPLES // setup.num_workers}")
-    return overrides
-
-
-def _count_sockets(setup: Setup) -> int:
-    machine = setup.machine
-    if isinstance(machine, RealMachine):
-        return machine.count_sockets()
-    memory = getattr(machine, "memory", None)  # the simulator's model of sockets and caches, if it has one
-    return memory.num_sockets(setup.num_workers) if memory else 1
+    return overrides + suggest_local_data(setup)

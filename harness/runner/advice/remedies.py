@@ -18,19 +18,23 @@ from typing import Any, Literal
 
 from algorithms.hogwild import Hogwild
 from algorithms.local_sgd import LocalSGD
+from hardware.real.machine import RealMachine
 from harness.errors import UserError
 from harness.records.metrics import Summary
 from harness.runner.advice.loading import suggest_more_loaders
 from harness.runner.baselines.setups import FOUND, make_baseline
+from harness.runner.checks.kernels import check_rows
 from harness.runner.checks.loader import why_no_loaders
 from harness.runner.identity import count_hosts, find_changed_settings
 from harness.runner.setup import Setup
 from harness.runner.shard_sizes import BY_SIZE, describe_unequal_shards, find_obstacle
+from harness.sampling.policies import Partitioned, ShardedPerNode
 from harness.settings.arguments import of_hydra
 from harness.settings.build import class_path
 from harness.settings.folders import shown
 from harness.settings.options import option_files, with_parts
 from harness.terminal.commands import name_launcher, typed
+from twinclock_imports.users_modules import is_ours
 
 Kind = Literal[
     "contention",
@@ -49,6 +53,7 @@ Kind = Literal[
 ]
 
 REPLICAS = 2  # the most replicas to suggest, since the summed changes of more can overshoot
+LOCAL_DATA = "data=sharded_per_node"
 MERGED = 6  # how many parameters a replica can merge per sample at little cost
 AVERAGES = 3  # the fewest averages that a suggested period leaves before the target
 SHARDING_COST = 3.0  # sharding takes three collectives where replicas take one, so it explains no larger factor
@@ -132,7 +137,7 @@ def _suggest_sequential_run(setup: Setup, is_faster_alone: bool) -> list[str]:
 
 
 def _suggest_one_worker(setup: Setup) -> list[str]:
-    """Return the overrides for one healthy worker; [] if the hardware refuses them."""
+    """Return the overrides for one healthy worker with local memory; [] if the hardware refuses them."""
     try:
         replace(setup.hardware.without_stragglers(), num_workers=1).check()
     except UserError:
@@ -140,7 +145,15 @@ def _suggest_one_worker(setup: Setup) -> list[str]:
     no_faults = [*_empty_mappings(setup, FAULTS), *_remove_delay("faults", setup)]
     if setup.settings.faults.availability is not None:
         no_faults.append("faults.availability=null")
-    return ["hardware.num_workers=1", *no_faults]
+    return ["hardware.num_workers=1", *no_faults, *_stop_interleaving(setup)]
+
+
+def _stop_interleaving(setup: Setup) -> list[str]:
+    """Return the override that gives a run the memory policy of its baseline; [] if it has that policy."""
+    if setup.hardware.without_interleaving() == setup.hardware:
+        return []
+    group = "hardware" if hasattr(setup.hardware, "memory_policy") else "hardware.memory"
+    return [f"{group}.memory_policy=first_touch"]
 
 
 def _empty_mappings(setup: Setup, names: Sequence[str]) -> list[str]:
@@ -226,8 +239,39 @@ def _suggest_replicas(setup: Setup, algorithm: Hogwild) -> list[str]:
         return []
     merge_every = max(algorithm.merge_every, parameters // MERGED)
     overrides = _change_settings(setup, sharing="replica_per_worker", locking="none", merge_every=merge_every)
-    fewer_workers = [f"hardware.num_workers={REPLICAS}"] if setup.num_workers > REPLICAS else []
-    return overrides + fewer_workers if overrides else []
+    if not overrides:
+        return []
+    if setup.num_workers > REPLICAS:
+        overrides.append(f"hardware.num_workers={REPLICAS}")
+        setup = setup.with_workers(REPLICAS)
+    return overrides + suggest_local_data(setup)
+
+
+def suggest_local_data(setup: Setup) -> list[str]:
+    """Return the override that gives each socket a shard of the rows; [] if the run cannot gain from it or use it.
+
+    A data policy that the user has chosen stays. Only generated rows are known to be in a random order: a file may be
+    sorted by class, and replicas that train on different classes blow up.
+    """
+    is_generated = is_ours(type(setup.problem).__module__) and getattr(setup.problem, "path", None) is None
+    if not is_generated or setup.data != Partitioned("index") or count_sockets(setup) == 1:
+        return []
+    machine = setup.machine
+    try:
+        check_rows(replace(setup, data=ShardedPerNode("index")))
+        is_denied = isinstance(machine, RealMachine) and machine.check_placement(LOCAL_DATA)
+    except UserError:
+        return []
+    return [] if is_denied else [LOCAL_DATA]
+
+
+def count_sockets(setup: Setup) -> int:
+    """Return the number of sockets on which a run has workers."""
+    machine = setup.machine
+    if isinstance(machine, RealMachine):
+        return machine.count_sockets()
+    memory = getattr(machine, "memory", None)  # the simulator's model of sockets and caches, if it has one
+    return memory.num_sockets(setup.num_workers) if memory else 1
 
 
 def _change_settings(setup: Setup, **settings: Any) -> list[str]:

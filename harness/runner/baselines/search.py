@@ -126,7 +126,12 @@ class _Search:
         if self.kept.predates and _find_by_name(make_matching_baseline(setup), self.index):
             return make_matching_baseline(setup)  # earlier versions trained this one
         sequential = make_baseline(setup)
-        return sequential if run_key(sequential) == run_key(setup) else size.thin_history(sequential)
+        return sequential if self._is_run_itself(sequential) else size.thin_history(sequential)
+
+    def _is_run_itself(self, baseline: Setup) -> bool:
+        """Return whether a baseline would only repeat the run. A run on one worker keeps its own memory policy."""
+        local_run = replace(self.setup, hardware=self.setup.hardware.without_interleaving())
+        return run_key(baseline) == run_key(local_run)
 
     def _find_once(self, role: str, baseline: Setup) -> Reference | None:
         """Return the baseline that the run has kept for a role, or else find it and keep it for later resumes."""
@@ -148,7 +153,7 @@ class _Search:
             return Reference.left_out(f"the algorithm refuses it: {refusal}")
         # The ranks that a launcher has started can run only one program.
         needs_all_ranks = baseline.hardware.joins_world and self.setup.num_workers == 1
-        if run_key(baseline) == run_key(self.setup) or needs_all_ranks:
+        if self._is_run_itself(baseline) or needs_all_ranks:
             return None
         if self.kept.predates and (earlier := _find_by_name(baseline, self.index)):
             return earlier

@@ -115,16 +115,18 @@ def _count_micro_batches(setup: Setup) -> int:
 def make_sequential(setup: Setup) -> Setup:
     """Return the setup of the same algorithm on one worker, without parallelism or data servers."""
     alone = keep_one_worker(setup)
-    return replace(alone, hardware=setup.hardware.without_stragglers().sequential(), data=setup.data.at_hand())
+    hardware = setup.hardware.without_stragglers().without_interleaving().sequential()
+    return replace(alone, hardware=hardware, data=setup.data.at_hand())
 
 
 def keep_one_worker(setup: Setup) -> Setup:
-    """Return the setup of the same algorithm with one healthy worker, without checkpoints and faults."""
+    """Return the setup of the same algorithm on one healthy worker with local memory, without checkpoints or faults."""
     # A budget of steps, tokens or rounds becomes the same number of samples as the run has.
     budget = replace(setup.settings.budget, epochs=setup.epochs, steps=None, tokens=None, rounds=None)
     settings = replace(setup.settings, budget=budget, replay=None, weights=replace(setup.settings.weights, save=False))
     settings = replace(settings, checkpoint=Checkpointing(), faults=Faults(), evaluate_replicas=False)
-    healthy = replace(setup, algorithm=schedule_by_samples(setup), hardware=setup.hardware.without_stragglers())
+    hardware = setup.hardware.without_stragglers().without_interleaving()
+    healthy = replace(setup, algorithm=schedule_by_samples(setup), hardware=hardware)
     return replace(healthy.with_workers(1), settings=settings)
 
 

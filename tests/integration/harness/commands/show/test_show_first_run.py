@@ -94,11 +94,11 @@ def test_no_problem_is_named_on_which_the_run_would_lose_too(typed, throughput):
 @pytest.mark.parametrize(
     ("typed", "throughput", "settings"),
     [
-        ("algorithm=hogwild", 0.05, "algorithm.sharing=replica_per_node"),
+        ("algorithm=hogwild", 0.05, "algorithm.sharing=replica_per_node data=sharded_per_node"),
         (
             "algorithm=hogwild hardware=sim_epyc hardware.num_workers=128",
             0.8,
-            "algorithm.sharing=replica_per_node algorithm.merge_every=2048",
+            "algorithm.sharing=replica_per_node algorithm.merge_every=2048 data=sharded_per_node",
         ),
         ("algorithm=hogwild hardware=sim_numa4", 0.05, "problem=word2vec"),
         ("algorithm=hogwild hardware.memory.pin_policy=fill", 0.05, "problem=word2vec"),

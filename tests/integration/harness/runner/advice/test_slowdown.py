@@ -10,6 +10,7 @@ from composed import setup
 
 from harness.runner.advice.remedies import merge_overrides, suggest_remedy
 from harness.runner.advice.slowdown import find_causes, is_slower
+from harness.runner.baselines.setups import make_baseline
 
 SPARSE = "hardware=sim_numa2 problem.synthetic_samples=20000 budget.epochs=2 target.loss=0.55"
 DIGITS = "hardware=sim_ethernet problem=digits_mlp budget.epochs=0.6 target.loss=2.1"
@@ -50,8 +51,37 @@ def test_a_slow_run_on_the_default_problem_prints_its_cause_and_one_command(tmp_
     summary, printed = summary_of([*typed, "tracking=files", f"runs_dir={tmp_path}"], tmp_path)
     assert re.findall(r"^  (slower|try|better) ", printed, re.M) == ["slower", "try"]
     assert "cache lines" in summary["speedup/cause"] and "blow up" not in printed
-    assert summary["speedup/command"].endswith(" algorithm.sharing=replica_per_node")
+    assert summary["speedup/command"].endswith(" algorithm.sharing=replica_per_node data=sharded_per_node")
     assert "word2vec" in summary["speedup/better_problem"]
+
+
+@pytest.mark.parametrize(
+    ("typed", "has_shards"),
+    [
+        ("", True),
+        ("hardware=sim_numa4", True),
+        ("hardware=sim_cpu", False),
+        ("hardware.num_workers=16 hardware.memory.pin_policy=fill", False),  # the two replicas share a socket
+        ("data.order=permuted", False),
+        ("problem=word2vec", False),
+        ("problem=svm problem.path={file}", False),  # a file may be sorted by class
+    ],
+)
+def test_replicas_get_shards_of_the_data_only_where_these_help(tmp_path, typed, has_shards):
+    file = tmp_path / "sorted.svm"
+    file.write_text("-1 1:1 9000:1\n" * 20 + "1 2:1\n" * 20)
+    words = ["algorithm=hogwild", "hardware=sim_numa2", *typed.format(file=file).split()]
+    remedy = suggest_remedy("contention", setup(*words), reached=True, is_faster_alone=False)
+    assert "algorithm.sharing=replica_per_worker" in remedy
+    assert ("data=sharded_per_node" in remedy) == has_shards
+    setup(*merge_overrides(words, remedy))
+
+
+@pytest.mark.parametrize("hardware", ["sim_numa2", "numa2"])
+def test_the_command_that_repeats_the_baseline_has_its_local_memory(hardware):
+    words = ["algorithm=hogwild", f"hardware={hardware}", "hardware.num_workers=2"]
+    remedy = suggest_remedy("epochs", setup(*words), reached=False, is_faster_alone=True)
+    assert setup(*merge_overrides(words, remedy)).hardware == make_baseline(setup(*words)).hardware
 
 
 @pytest.mark.parametrize(
