@@ -67,16 +67,16 @@ def list_methods(rows: Sequence[Row]) -> list[str]:
     return sorted({name_method(row) for row in rows}, key=lambda name: (not name.startswith(HOGWILD), name))
 
 
-def measure_scaling(rows: Sequence[Row]) -> dict[str, Scaling]:
-    """Return how each method scales on one data set; {} if the baseline has missed the target.
+def measure_scaling(rows: Sequence[Row], baseline: str, fewest: int) -> dict[str, Scaling]:
+    """Return how each method scales on one data set; {} if the baseline has failed or missed the target.
 
-    The baseline is the first method with the fewest workers.
+    Args:
+        baseline, fewest: the method and the number of workers with which all runs are compared.
     """
     runs_of: dict[str, list[Row]] = {method: [] for method in list_methods(rows)}
     for row in sorted(rows, key=lambda row: row[WORKERS]):
         runs_of[name_method(row)].append(row)
-    baseline_runs = runs_of[list_methods(rows)[0]]
-    fewest = baseline_runs[0][WORKERS]
+    baseline_runs = runs_of.get(baseline, [])
     baseline_s = by(baseline_runs, WORKERS, "target/time_s").get(fewest)
     if not baseline_s:
         return {}
@@ -93,10 +93,12 @@ def measure_scaling(rows: Sequence[Row]) -> dict[str, Scaling]:
 
 
 def measure_data_sets(rows: Sequence[Row]) -> dict[str, dict[str, Scaling]]:
-    """Return how each method scales, by the name of the problem."""
+    """Return how each method scales, by the name of the problem, against the first method with the fewest workers."""
+    baseline = list_methods(rows)[0]
+    fewest = min(row[WORKERS] for row in rows)
     data_sets = {}
     for problem in sorted({row["problem"] for row in rows}, reverse=True):  # word2vec, which scales, comes first
-        data_sets[problem] = measure_scaling(where(rows, "problem", problem))
+        data_sets[problem] = measure_scaling(where(rows, "problem", problem), baseline, fewest)
     return data_sets
 
 
@@ -144,8 +146,9 @@ def lesson(rows: Sequence[Row]) -> str:
     most = max(row[WORKERS] for row in rows)
     if fewest == most:
         return "Compare several numbers of workers to see a speedup: hardware.num_workers=1,2."
+    baseline = list_methods(rows)[0]
     sentences = [
-        f"These are the {name_clock(rows)} speedups of {most} workers over {list_methods(rows)[0]} on {fewest}, "
+        f"These are the {name_clock(rows)} speedups of {most} workers over {baseline} on {fewest}, "
         "with the statistical efficiency in brackets."
     ]
     for problem, scalings in measure_data_sets(rows).items():
@@ -154,6 +157,12 @@ def lesson(rows: Sequence[Row]) -> str:
             if most in scaling.speedup:
                 results.append(f"{method} {scaling.speedup[most]:.2g}x ({scaling.efficiency[most]:.2f})")
         missed = "these runs or their baseline missed the target: raise budget.epochs"
+        with_fewest = where(where(rows, "problem", problem), WORKERS, fewest)
+        baseline_runs = [row for row in with_fewest if name_method(row) == baseline]
+        if not baseline_runs:
+            missed = "there is no speedup, since the baseline has failed"
+        elif where(baseline_runs, "run/status", "diverged"):
+            missed = f"there is no speedup, since the baseline has diverged: lower {RATE}"
         sentences.append(f"On {problem}: {', '.join(results) or missed}.")
         if HOGWILD in scalings and most in scalings[HOGWILD].speedup:
             runs = [row for row in where(rows, "problem", problem) if name_method(row) == HOGWILD]
@@ -204,7 +213,6 @@ LECTURE = Lecture(
         "seed=0,1,2",  # a run takes less than a second, so one timing is not enough
     ),
     sweep=("budget.until_target=true", "budget.observations=4"),
-    # If the user types a setting that only Hogwild has, the lecture stops at minibatch SGD. So Hogwild runs first.
     parts={
         "word2vec/hogwild": (*WORD_VECTORS, *SHARED_MODEL, f"{RATE}=0.1"),
         "logistic_regression/hogwild": (*REGRESSION, *SHARED_MODEL, f"{RATE}=2"),

@@ -4,15 +4,17 @@ import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
-from itertools import chain
+from itertools import chain, product
 from pathlib import Path
 from statistics import fmean
 from typing import Any
 
 import plotly.graph_objects as go
 from hydra.core.override_parser.overrides_parser import OverridesParser
+from omegaconf import OmegaConf
 
 from harness.compare.plots.catalogue import draw_plots, list_plots, overview
 from harness.compare.ranking.lines import TARGET
@@ -20,13 +22,21 @@ from harness.compare.ranking.rows import Table, tables
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import read_runs
 from harness.compare.text.answer import headlines
+from harness.environment.sizes import JOBS
 from harness.environment.system import allowed_cpus
 from harness.errors import UserError
+from harness.settings.composing import composed, quoted
+from harness.settings.folders import folders
+from harness.settings.mistakes import MISTAKES
+from harness.settings.varied import num_values, parsed
 from harness.terminal.numbers import TIME_UNITS, choose_unit, written
 
 RUN = Path(__file__).parents[2] / "run.py"
 COMMON = ("tracking=files", "baseline=none")
 WORKERS = "run/num_workers"
+NUM_WORKERS = "hardware.num_workers"
+MEMORY_POLICIES = ("hardware.memory_policy", "hardware.memory.memory_policy")  # of real and of simulated hardware
+INTERRUPTED = 130  # the exit status of a sweep after Ctrl-C
 THROUGHPUT = "perf/samples_per_s"
 REAL_TIMES = "Real times vary, so trust only large differences, and only if no run was disturbed."
 Row = Mapping[str, Any]  # the settings and the summary of one run; see `rows`
@@ -85,35 +95,67 @@ class Lecture:
         return [*COMMON, *machine, *self.sweep, *for_real_hardware, *settings]
 
     def run(self, folder: Path, settings: Sequence[str]) -> int:
-        """Run the sweep as `twinclock run -m` does, until one of its parts fails; return the exit status."""
+        """Run the sweep as `twinclock run -m` does; return the exit status, which is 0 if any part has succeeded."""
         if not self.parts:
-            return self._run_sweep(folder, settings)
+            return self._run_part(folder, settings)
         part_names = self.choose_parts(settings)
+        statuses = []
         for name, part in self.parts.items():
             if name not in part_names:
                 print(f"\n{name}: this sweep is left out, since your settings are for another problem", flush=True)
                 continue
             note = "this sweep's speedups have a baseline of its own, unlike those of the picture"
             print(f"\n{name}: {note}", flush=True)
-            status = self._run_sweep(folder / name, [*part, *settings])
-            if status:
+            arguments = [*part, *settings]
+            problems = self._choose_problems(name, settings)
+            if problems:
+                arguments = _replace_values(arguments, "problem", problems)
+            status = self._run_part(folder / name, arguments)
+            if status == INTERRUPTED:
                 return status
-        return 0
+            if status:
+                print(f"\n{name}: this sweep has failed, so the lecture has only its runs that finished", flush=True)
+            statuses.append(status)
+        return statuses[0] if all(statuses) else 0
 
     def choose_parts(self, settings: Sequence[str]) -> list[str]:
         """Return the names of the parts to run, which are all unless the user's settings change the problem or target.
 
-        Then they are the parts with a `problem=...` that the user has typed, or else the general parts.
+        Then they are the parts of the problems that the user has typed, or else the general parts.
         """
         if not any(re.match(r"[+~]*(problem|target)\b", setting) for setting in settings):
             return list(self.parts)
-        problems = {setting for setting in settings if setting.startswith("problem=")}
-        matching = [name for name, part in self.parts.items() if problems.intersection(part)]
+        matching = [name for name in self.parts if self._choose_problems(name, settings)]
         return matching or list(self.general_parts or self.parts)
 
-    def _run_sweep(self, folder: Path, settings: Sequence[str]) -> int:
-        command = [sys.executable, str(RUN), "-m", f"hydra.sweep.dir={folder}", *self.arguments(settings)]
-        return subprocess.run(command, check=False).returncode
+    def _choose_problems(self, name: str, settings: Sequence[str]) -> list[str]:
+        """Return the typed problems that a part trains: its own and, for a general part, those that no part has."""
+        with_part = set()
+        for part in self.parts.values():
+            with_part.update(_list_values(part, "problem"))
+        is_general = name in (self.general_parts or self.parts)
+        problems = []
+        for problem in _list_values(settings, "problem"):
+            if problem in _list_values(self.parts[name], "problem") or (is_general and problem not in with_part):
+                problems.append(problem)
+        return problems
+
+    def _run_part(self, folder: Path, settings: Sequence[str]) -> int:
+        """Run a part, and return its exit status.
+
+        One worker is the reference of the others, so it must not interleave its memory. If the hardware would, that
+        worker gets a sweep of its own.
+        """
+        arguments = self.arguments(settings)
+        counts = _list_values(arguments, NUM_WORKERS)
+        larger_counts = [count for count in counts if count != "1"]
+        local_policies = _choose_local_policies(arguments) if "1" in counts and larger_counts else []
+        if not local_policies:
+            return _run_sweep(folder, arguments)
+        status = _run_sweep(folder / "one_worker", [*_replace_values(arguments, NUM_WORKERS, ["1"]), *local_policies])
+        if status == INTERRUPTED:
+            return status
+        return _run_sweep(folder / "more_workers", _replace_values(arguments, NUM_WORKERS, larger_counts)) or status
 
     def words(self, rows: Sequence[Row]) -> str:
         """Return what the picture shows, how many runs it lacks, and over which settings it takes means."""
@@ -146,6 +188,53 @@ class Lecture:
             if differs and name.rpartition(".")[2] not in compared:
                 averaged.append(name)
         return averaged
+
+
+def _run_sweep(folder: Path, arguments: Sequence[str]) -> int:
+    command = [sys.executable, str(RUN), "-m", f"hydra.sweep.dir={folder}", *arguments]
+    return subprocess.run(command, check=False).returncode
+
+
+def _list_values(arguments: Sequence[str], key: str) -> list[str]:
+    """Return the values of the last argument with this key. What cannot be listed stays as typed, for the sweep.
+
+    >>> _list_values(["seed=7", "seed=range(2)"], "seed"), _list_values(["problem=glob(*)"], "problem")
+    (['0', '1'], ['glob(*)'])
+    """
+    with_key = [argument for argument in arguments if argument.startswith(f"{key}=")]
+    if not with_key:
+        return []
+    with suppress(*MISTAKES):
+        (override,) = parsed([quoted(with_key[-1])])
+        if 1 < num_values(override) <= JOBS.most:
+            return list(override.sweep_string_iterator())
+    return [with_key[-1].partition("=")[2]]
+
+
+def _replace_values(arguments: Sequence[str], key: str, values: Sequence[str]) -> list[str]:
+    """Return the arguments with these values in every argument that has the key."""
+    replacement = f"{key}={','.join(values)}"
+    return [replacement if argument.startswith(f"{key}=") else argument for argument in arguments]
+
+
+def _choose_local_policies(arguments: Sequence[str]) -> list[str]:
+    """Return the overrides that turn the memory policy `interleave` into `first_touch`; [] if no run has it."""
+    choices = [[f"{key}={value}" for value in _list_values(arguments, key)] for key in ("hardware", "hardware/memory")]
+    users_folders = folders(arguments)[1:]
+    policies: dict[str, list[str]] = {}  # the policies of the sweep's runs, by their key
+    for chosen in product(*filter(None, choices)):
+        with suppress(*MISTAKES):  # the sweep explains the mistake
+            config = composed(chosen, users_folders[0] if users_folders else None)
+            for key in MEMORY_POLICIES:
+                default = OmegaConf.select(config, key)
+                if default is not None:
+                    policies.setdefault(key, []).extend(_list_values(arguments, key) or [default])
+    overrides = []
+    for key, values in policies.items():
+        if "interleave" in values:
+            local_values = ["first_touch" if value == "interleave" else value for value in values]
+            overrides.append(f"{key}={','.join(dict.fromkeys(local_values))}")
+    return overrides
 
 
 def new_folder(name: str) -> Path:

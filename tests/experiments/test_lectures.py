@@ -266,10 +266,74 @@ def test_hogwild_says_how_well_the_most_workers_have_learned():
         ("problem=logistic_regression,svm", {"logistic_regression"}),
         ("target.loss=0.4", {"logistic_regression"}),
         ("problem=word2vec", {"word2vec"}),
+        ("problem=word2vec,logistic_regression", {"word2vec", "logistic_regression"}),
     ],
 )
 def test_a_setting_of_one_problem_runs_only_the_parts_with_that_problem(typed, problems):
     assert {name.split("/")[0] for name in hogwild.LECTURE.choose_parts([typed])} == problems
+
+
+def record_sweeps(monkeypatch, typed, statuses=()):
+    """Give the lecture on Hogwild without training. Return its status, and the settings of each sweep by its folder."""
+    sweeps = {}
+    remaining = iter(statuses)
+
+    def run(command, check):
+        settings = dict(word.split("=", 1) for word in command[3:])
+        sweeps[settings["hydra.sweep.dir"]] = settings
+        return SimpleNamespace(returncode=next(remaining, 0))
+
+    monkeypatch.setattr("experiments.lectures.lecture.subprocess", SimpleNamespace(run=run))
+    return hogwild.LECTURE.run(Path(), typed.split()), sweeps
+
+
+@pytest.mark.parametrize(
+    ("typed", "general"),
+    [
+        ("word2vec,logistic_regression", "logistic_regression"),
+        ("svm,word2vec,logistic_regression", "svm,logistic_regression"),
+    ],
+)
+def test_each_typed_problem_trains_in_its_own_part(monkeypatch, typed, general):
+    _, sweeps = record_sweeps(monkeypatch, f"hardware=sim_cpu problem={typed}")
+    assert [settings["problem"] for settings in sweeps.values()] == ["word2vec", general] * 2
+
+
+@pytest.mark.parametrize(("statuses", "status", "count"), [([1], 0, 4), ([1] * 4, 1, 4), ([0, 130], 130, 2)])
+def test_a_lecture_goes_on_after_a_failed_part_but_not_after_an_interrupt(monkeypatch, statuses, status, count):
+    ended, sweeps = record_sweeps(monkeypatch, "hardware=sim_cpu", statuses)
+    assert (ended, len(sweeps)) == (status, count)
+
+
+@pytest.mark.parametrize(
+    ("typed", "key", "policies"),
+    [
+        ("", "hardware.memory.memory_policy", {"1": "first_touch", "2,4": None}),
+        ("hardware=numa2", "hardware.memory_policy", {"1": "first_touch", "2,4": None}),
+        ("hardware.memory.memory_policy=bind:1", "hardware.memory.memory_policy", {"1,2,4": "bind:1"}),
+        ("hardware=cpu", "hardware.memory_policy", {"1,2,4": None}),
+    ],
+)
+def test_the_reference_of_a_lecture_does_not_interleave_its_memory(monkeypatch, typed, key, policies):
+    _, sweeps = record_sweeps(monkeypatch, f"{typed} hardware.num_workers=1,2,4")
+    assert {settings["hardware.num_workers"]: settings.get(key) for settings in sweeps.values()} == policies
+
+
+def test_no_other_method_stands_in_for_a_baseline_that_failed():
+    rows = [trained("svm", "none", workers, 1.0) for workers in (1, 2)]
+    rows += [trained("word2vec", "all_reduce", workers, 1.0) for workers in (1, 2)]
+    assert "On word2vec: there is no speedup, since the baseline has failed" in said("hogwild", *rows)
+    diverged = trained("word2vec", "none", 1, None) | {"run/status": "diverged"}
+    assert "has diverged: lower algorithm.learning_rate" in said("hogwild", *rows, diverged)
+
+
+@pytest.mark.slow
+def test_the_regression_runs_after_word2vec_has_diverged(capfd, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("experiments.lectures.lecture.subprocess", SimpleNamespace(run=run_forked))
+    monkeypatch.setattr("experiments.pictures.save", lack_browser)
+    assert main(["hogwild", "hardware.num_workers=1,2", "algorithm.learning_rate=0.5"]) == 0
+    assert re.search(r"On word2vec: .*diverged.*\nOn logistic_regression: Hogwild 0\.", capfd.readouterr().out)
 
 
 def test_real_speedups_of_hogwild_are_labelled_and_rough():
