@@ -4,7 +4,7 @@ defaults:
   - _self_
 
 path: a9a  # the training set; problem.download=true fetches both sets
-test_path: a9a.t  # the test set; with another path, the last rows of that file are held out instead
+test_path: a9a.t  # the test set of a9a, also of a9a.txt; of another training file, the last rows are held out instead
 learning_rate: 0.25  # learning rate of per-sample SGD
 minibatch_size: 128  # samples per worker and step, for algorithms that take batches
 minibatch_learning_rate: 7.0  # learning rate for batches of minibatch_size

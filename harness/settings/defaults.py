@@ -20,7 +20,8 @@ ABSENT = object()  # stands for a setting that does not exist, since None is a v
 SWEEP_MARK = "defaults_give_way"
 USERS_MARK = "traces_name_users"
 OWN_DATA_MARK = "defaults_follow_own_data"
-SWEEP_MARKS = (SWEEP_MARK, USERS_MARK, OWN_DATA_MARK)
+SAVED_NAMES_MARK = "saved_files_keep_their_test_file"
+SWEEP_MARKS = (SWEEP_MARK, USERS_MARK, OWN_DATA_MARK, SAVED_NAMES_MARK)
 REPLACES = " replaces the default, since "  # stands between the setting and the reason in a note
 RESUMING = "resuming from "  # begins the note of a run that goes on
 

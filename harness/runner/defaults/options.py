@@ -1,16 +1,21 @@
 """Lets the algorithm and the problem replace defaults, so that any two options train together."""
 
+import re
 from pathlib import Path
 
+from harness.data_files.datasets import locate
 from harness.data_files.unpacking import SUFFIXES
 from harness.problems.hints import get_hints
 from harness.runner.defaults.keys import replace_setting_
 from harness.runner.setup import Setup
-from harness.settings.defaults import OWN_DATA_MARK, Defaults
+from harness.settings.defaults import OWN_DATA_MARK, SAVED_NAMES_MARK, Defaults
 from harness.settings.users_files import list_values
 
 PATH = "problem.path"
 TEST_PATH = "problem.test_path"
+# People and their browsers add these to the name of a training file: a word for its use, a suffix of its format or its
+# compression, and the number of a repeated download.
+_ADDITIONS = (r"[._-](tr|train|training)", r"\.(txt|text|dat|data|libsvm|svm|svmlight)", r" ?\(\d+\)", r"\.\d")
 
 
 def drop_foreign_test_file_(defaults: Defaults, setup: Setup) -> Setup:
@@ -22,9 +27,20 @@ def drop_foreign_test_file_(defaults: Defaults, setup: Setup) -> Setup:
         return setup
     file = Path(str(defaults.config.problem.path))
     name = file.stem if file.suffix in SUFFIXES else file.name  # the name without a suffix of compression
-    if name == defaults.find_our_value(PATH):  # the run trains on the preset's own file
+    published_name = defaults.find_our_value(PATH)
+    if name == published_name:  # the run trains on the preset's own file
         return setup
-    return replace_setting_(defaults, setup, TEST_PATH, None, f"{test_path} belongs to another training file")
+    if not _is_saved_name(file.name, str(published_name)) or defaults.sweep_predates(SAVED_NAMES_MARK):
+        return replace_setting_(defaults, setup, TEST_PATH, None, f"{test_path} belongs to another training file")
+    if defaults.config.problem.get("download") or locate(test_path).is_file():
+        return setup
+    return replace_setting_(defaults, setup, TEST_PATH, None, f"{test_path} was not found")
+
+
+def _is_saved_name(name: str, published_name: str) -> bool:
+    """Return whether a file has a name under which people save a published training file."""
+    addition = "|".join([*_ADDITIONS, *map(re.escape, SUFFIXES)])
+    return re.fullmatch(f"{re.escape(published_name)}({addition})*", name, re.IGNORECASE) is not None
 
 
 def follow_suggestions_(defaults: Defaults, setup: Setup) -> Setup:

@@ -1,9 +1,19 @@
 """A preset's test file belongs to its own training file."""
 
 import gzip
+import json
 
 import pytest
+from commands import command
 from composed import unchecked
+
+from harness.commands.sweeps.resume import begin
+from harness.records.record import Record
+from harness.settings.defaults import SAVED_NAMES_MARK, SWEEP_FILE
+
+ROWS = "+1 1:1\n-1 2:1\n" * 10
+SAVED = ["a9a.txt", "a9a.txt.gz", "A9A.TXT", "a9a.libsvm", "a9a.train", "a9a_train.svm", "a9a (1).txt", "a9a.1"]
+UNRELATED = ["a9a.t", "a9a.t.txt", "a9a.test", "a9a_mine.txt", "my_a9a.txt", "a9a.scaled", "a9a2.txt", "a9a/mine.txt"]
 
 
 @pytest.mark.parametrize(
@@ -20,8 +30,47 @@ from composed import unchecked
 def test_another_training_file_is_tested_on_the_presets_file_only_on_request(typed, test_path, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for name in ("a9a", "a9a.t", "mine.txt"):
-        (tmp_path / name).write_text("+1 1:1\n-1 2:1\n" * 10)
+        (tmp_path / name).write_text(ROWS)
     (tmp_path / "a9a.gz").write_bytes(gzip.compress((tmp_path / "a9a").read_bytes()))
     setup = unchecked("problem=a9a", "algorithm=sgd", "hardware=sim_numa2", *typed)
     assert setup.problem.test_path == test_path
     assert setup.problem.num_samples == (20 if test_path else 18)
+
+
+@pytest.mark.parametrize("name", [*SAVED, *UNRELATED])
+def test_the_presets_file_keeps_its_test_file_under_the_names_that_people_give_it(name, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / name).parent.mkdir(exist_ok=True)
+    (tmp_path / name).write_text(ROWS)
+    (tmp_path / "a9a.t").write_text(ROWS)
+    setup = unchecked("problem=a9a", "algorithm=sgd", "hardware=sim_numa2", f"problem.path='{name}'")
+    assert setup.problem.test_path == ("a9a.t" if name in SAVED else None)
+    assert setup.problem.num_samples == (20 if name in SAVED else 18)
+
+
+def test_a_saved_file_without_its_test_file_holds_rows_out(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "a9a.txt").write_text(ROWS)
+    assert (
+        unchecked("problem=a9a", "algorithm=sgd", "hardware=sim_numa2", "problem.path=a9a.txt").problem.num_samples
+        == 18
+    )
+
+
+@pytest.mark.slow(all_cases=True)
+@pytest.mark.parametrize(("is_earlier", "test_path"), [(True, None), (False, "a9a.t")])
+def test_the_remaining_jobs_of_an_earlier_sweep_keep_their_test_set(is_earlier, test_path, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name in ("a9a.txt", "a9a.t"):
+        (tmp_path / name).write_text(ROWS)
+    chosen = ["problem=a9a", "problem.path=a9a.txt", "algorithm=sgd", "hardware=sim_ethernet", "budget.epochs=1"]
+    sweep = tmp_path / "sweep"
+    begin(sweep, ["-m", *chosen, "baseline=none", "tracking=files", f"runs_dir={tmp_path}"], continues=False)
+    if is_earlier:
+        saved = json.loads((sweep / SWEEP_FILE).read_text())
+        del saved[SAVED_NAMES_MARK]
+        (sweep / SWEEP_FILE).write_text(json.dumps(saved))
+    done = command("-m", f"resume={sweep}", cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    (job,) = sweep.glob("0-*")
+    assert Record(job).manifest()["config"]["problem"]["test_path"] == test_path
