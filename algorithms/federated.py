@@ -10,7 +10,8 @@
     FedAdam   Adam at the server (Reddi et al., ICLR 2021, Algorithm 2), and other optimizers likewise. Deviation: it is
               torch's, which corrects the bias of its moments, where theirs begin at 0 and tau^2; tau is epsilon
     SCAFFOLD  d_k = (x - y_k) / (K eta_l) - c after K steps, c_k <- c_k + d_k, c their mean over all clients, by samples
-              (Karimireddy et al., ICML 2020, Algorithm 1, option II); the paper weights clients equally
+              (Karimireddy et al., ICML 2020, Algorithm 1, option II); the paper weights clients equally. Weight decay
+              is a term of each client's loss, so c_k includes its gradient
 
 On a simulated cluster each sampled client has a worker. Where workers are fewer, clients queue for them, the longest
 first. Any worker can train any client, since a client's state (c_k, compression errors) follows it at no cost. The
@@ -36,6 +37,7 @@ from algorithms.parts.compression.bits import join_bytes, split_bytes
 from algorithms.parts.federation.client_states import ClientStates
 from algorithms.parts.federation.clients import Clients, ClientTrainer, WithClients
 from algorithms.parts.federation.tasks import Task, assign_tasks, collect_answers, dismiss_workers
+from algorithms.parts.optimizers.built_in import Optimizer, PlainSGD
 from algorithms.parts.replica.buffers import SentBuffers
 from algorithms.parts.sums import round_into_, upcast_for_sum
 from harness.core.declarations.preflight import Rounds
@@ -54,7 +56,7 @@ class Federated(WithClients):
     Args:
         participation: the fraction of the clients that is sampled in a round; at least one client is.
         dropout: the probability that a sampled client drops out. At least one client always takes part.
-        control_variates: whether clients correct their drift, as in SCAFFOLD. This needs a plain `optimizer`.
+        control_variates: whether clients correct their drift, as in SCAFFOLD. They must then use plain SGD.
         queue_clients: whether a simulated cluster keeps fewer workers than sampled clients, as a real machine does.
         combining: the rule that makes one update of the changes of a round's clients.
     """
@@ -102,9 +104,10 @@ class Federated(WithClients):
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         super().preflight(problem, num_workers, epochs)
-        rule = "must be false unless algorithm/optimizer=sgd, without weight decay, and the schedule cycles no momentum"
-        plain = self.optimizer.is_plain or not self.control_variates
-        require(plain, "algorithm.control_variates", rule, self.control_variates)
+        rule = "must be false unless algorithm/optimizer=sgd, its groups set only weight_decay, and no momentum cycles"
+        require(
+            not self.control_variates or _steps_along_gradient(self.optimizer), "algorithm.control_variates", rule, True
+        )
         rule = "must be false unless algorithm/combining=mean, since the control variate is a mean over all clients"
         require(self.combining.is_mean or not self.control_variates, "algorithm.control_variates", rule, True)
         notes = self.combining.check(self.sampled) if self.sampled > 1 else []
@@ -154,6 +157,16 @@ class Federated(WithClients):
                 done["rounds"] += 1
                 done["samples"] += sum(task.samples for task in tasks)
             dismiss_workers(worker, server.message())
+
+
+def _steps_along_gradient(optimizer: Optimizer) -> bool:
+    """Return whether a step is the learning rate times the gradient of the loss and of a weight decay.
+
+    Only then does a client's change, divided by the sum of its learning rates, give its mean gradient.
+    """
+    if not (isinstance(optimizer, PlainSGD) and optimizer.is_elementwise):
+        return optimizer.is_plain
+    return all(group.keys() <= {"names", "max_ndim", "weight_decay"} for group in optimizer.groups)
 
 
 class Server(Stateful):

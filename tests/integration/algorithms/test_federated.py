@@ -3,8 +3,9 @@
 import pytest
 import torch
 from composed import execution, setup
+from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
-from tests.unit.algorithms.test_federated import ALL, DIFFERENT, EXACT, SHORT, SQUARES, final
+from tests.unit.algorithms.test_federated import ALL, DIFFERENT, EXACT, MLP, SHORT, SQUARES, final
 
 
 @pytest.mark.slow(except_for=["sim_ethernet"])
@@ -36,5 +37,44 @@ def test_three_rounds_of_clients_whose_data_differ_follow_the_update_rule(client
                 weights -= 0.2 * (matrix.T @ (matrix @ weights - labels) / len(part) + control - own)
         if control_variates:
             controls += (common - models) / (10 * 0.2) - control
+        common = shares @ models
+    torch.testing.assert_close(final(*chosen), common, **EXACT)
+
+
+@pytest.mark.slow(except_for=["sim_ethernet-0.1", "sim_ethernet-0"], all_cases=True)
+@pytest.mark.parametrize(("hardware", "bias_decay"), [("sim_ethernet", 0.1), ("sim_ethernet", 0), ("cpu", 0)])
+def test_scaffold_with_weight_decay_is_scaffold_on_the_penalized_loss(hardware, bias_decay):
+    """The plain loop takes each control variate as the mean of its client's gradients, and not from its change."""
+    chosen = [
+        *MLP,
+        f"hardware={hardware}",
+        "hardware.num_workers=2",
+        "algorithm/partition=dirichlet",
+        "budget.epochs=6",
+    ]
+    chosen += ["algorithm.num_clients=3", "algorithm.participation=1", "algorithm.batch_size=0"]
+    chosen += ["algorithm.local_epochs=2", "algorithm.control_variates=true", "algorithm.optimizer.weight_decay=0.1"]
+    if not bias_decay:
+        chosen.append("algorithm.optimizer.groups=[{max_ndim:1,weight_decay:0}]")
+    composed = setup(*SHORT, *chosen)
+    problem = composed.problem
+    parts = composed.algorithm.partition.split(problem, 3, seed=0)
+    shares = torch.tensor([len(part) for part in parts], dtype=torch.float64) / problem.num_samples
+    model = problem.build_model(torch.device("cpu"), 0)
+    common = parameters_to_vector(model.parameters()).detach()
+    controls = common.new_zeros(3, len(common))
+    for _ in range(3):
+        drifts = shares @ controls - controls
+        controls = torch.zeros_like(controls)
+        models = common.repeat(3, 1)
+        for client, part in enumerate(parts):
+            for _ in range(2):
+                vector_to_parameters(models[client].clone(), model.parameters())
+                loss = problem.loss(model, torch.as_tensor(part))
+                for parameter in model.parameters():
+                    loss = loss + (0.1 if parameter.ndim > 1 else bias_decay) / 2 * parameter.square().sum()
+                gradient = parameters_to_vector(torch.autograd.grad(loss, list(model.parameters())))
+                models[client] -= 0.1 * (gradient + drifts[client])
+                controls[client] += gradient / 2
         common = shares @ models
     torch.testing.assert_close(final(*chosen), common, **EXACT)

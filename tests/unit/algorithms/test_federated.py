@@ -237,6 +237,8 @@ def test_a_label_partition_is_refused_without_labels():
         ("algorithm.dropout=1", r"algorithm\.dropout"),
         ("algorithm.partition.alpha=0", r"algorithm\.partition\.alpha"),
         ("algorithm/optimizer=adam", r"algorithm\.control_variates.*false"),
+        ("algorithm.optimizer.groups=[{max_ndim:1,lr_scale:0.5}]", r"algorithm\.control_variates.*false"),
+        ("algorithm.optimizer.groups=[{max_ndim:1,momentum:0.5}]", r"algorithm\.control_variates.*false"),
     ],
 )
 def test_invalid_settings_are_refused(override, rule):
