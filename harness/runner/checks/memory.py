@@ -32,7 +32,9 @@ def check_room(setup: Setup, free_bytes: float | None = None) -> list[str]:
         if problem.is_large:
             fix = "use more hosts, or a smaller model" if setup.algorithm.splits_model else "use algorithm=fsdp"
         raise UserError(f"{message}, and {free_bytes / 1e9:.3g} GB are free: {fix}, or set weights.check_memory=false")
-    return [message] if needed_bytes > LARGE_BYTES else []
+    counted = "weights" if _is_on_gpus(setup) else "weights and gradients"  # a GPU keeps the gradients itself
+    caveat = f"this counts only {counted}, and with optimizer state and activations the peak can be four times as high"
+    return [f"{message}: {caveat}"] if needed_bytes > LARGE_BYTES else []
 
 
 def warn_about_building(setup: Setup) -> list[str]:

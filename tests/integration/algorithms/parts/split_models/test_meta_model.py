@@ -253,7 +253,9 @@ def test_memory_is_counted_for_the_ranks_of_one_host(words, gigabytes, monkeypat
     )
     setup = unchecked(*chosen)
     vars(setup.problem)["model_facts"] = ModelFacts(*[4 * setup.problem.num_parameters] * 2, 4 * 128_256 * 4096)
-    assert f"for 8 workers on this host take {gigabytes} GB" in check_room(setup, 1e12)[0]
+    (note,) = check_room(setup, 1e12)
+    assert f"for 8 workers on this host take {gigabytes} GB" in note
+    assert "counts only weights" in note and ("gradients" in note) == ("gloo" in words) and "four times" in note
     with pytest.raises(UserError, match=r"10 GB are free.*weights\.check_memory=false"):
         check_room(setup, 1e10)
     weights = replace(setup.settings.weights, check_memory=False)
