@@ -2,14 +2,15 @@
 
     __<rank>_<part>.distcp   chunks, one after the other, each written by `torch.save`
     .metadata                where each chunk lies, as a pickle for torch's tools (`metadata.py`); we never read it
-    index.json               the same, with checksums
+    index.json               the same, with checksums of the chunks and of the index itself
 
 DCP's own `save` and `load` need collectives, which threads lack and simulated ranks would be charged for.
 """
 
 import io
+import json
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from math import prod
 from pathlib import Path
 from typing import IO, Any, NamedTuple, Self
@@ -21,6 +22,8 @@ from harness.core.checkpoints.files import placed_on, read_json, readable
 from harness.state.pieces import Piece
 
 INDEX = "index.json"
+_CHECKSUM = "checksum"  # the field of the index with the CRC-32 of its other fields; releases up to 0.15 wrote none
+_LISTS = {"state_dict": str, "trainable": str, "ranks_with_buffers": int}  # the index's other lists, and their items
 CPU = torch.device("cpu")
 Key = tuple[str, ...]  # the path of an entry in a nested state dict, such as ("model", "head.bias")
 
@@ -74,6 +77,17 @@ class Entry(NamedTuple):
         shape, dtype, on_host, chunks = fields
         return cls(shape, dtype, on_host, [Chunk(*chunk) for chunk in chunks])
 
+    @property
+    def is_covered(self) -> bool:
+        """Whether the chunks together have as many elements as the tensor. Another value has one chunk."""
+        return sum(prod(chunk.sizes) for chunk in self.chunks) == prod(self.shape or ())
+
+
+def encode_index(entries: Mapping[Key, Entry], more: Mapping[str, Any]) -> bytes:
+    """Return the content of index.json, with the extra fields `more`."""
+    index = {**more, "entries": [[key, *entry] for key, entry in entries.items()]}
+    return json.dumps(index | {_CHECKSUM: _compute_index_checksum(index)}).encode()
+
 
 def file_name(rank: int, part: int) -> str:
     """Return the name of a file of chunks."""
@@ -109,8 +123,11 @@ class Reader:
         self.index = read_json(folder / INDEX)
         self.size_bytes = 0
         with readable(folder / INDEX):
+            _verify_index(self.index)
             stored_entries = self.index.pop("entries")
             self.entries = {tuple(key): Entry.of_json(entry) for key, *entry in stored_entries}
+            for key, entry in self.entries.items():
+                _verify_entry(key, entry)
 
     def under(self, *prefix: str) -> Iterator[Key]:
         """Yield the keys that begin with a prefix."""
@@ -167,8 +184,7 @@ class Reader:
         return tensor
 
     def _locate_file(self, chunk: Chunk) -> Path:
-        with readable(self._folder / INDEX):
-            return self._folder / file_name(*chunk.file)
+        return self._folder / file_name(*chunk.file)
 
 
 class _Range(io.RawIOBase):
@@ -188,6 +204,50 @@ class _Range(io.RawIOBase):
     @override
     def readinto(self, buffer: Any) -> int:
         return self._file.readinto(memoryview(buffer)[: max(0, self._end - self._file.tell())])
+
+
+def _compute_index_checksum(index: Mapping[str, Any]) -> int:
+    return zlib.crc32(json.dumps({name: value for name, value in index.items() if name != _CHECKSUM}).encode())
+
+
+def _verify_index(index: Any) -> None:
+    """Raise a ValueError if an index has changed since it was written, or lacks one of its lists."""
+    if not isinstance(index, dict):
+        raise ValueError("it has no fields")
+    if _CHECKSUM in index and index[_CHECKSUM] != _compute_index_checksum(index):
+        raise ValueError("its checksum is wrong")
+    for name, kind in (_LISTS | {"entries": list}).items():
+        if not _is_list_of(index.get(name), kind):
+            raise ValueError(f"its field {name} is missing or damaged")
+
+
+def _verify_entry(key: Key, entry: Entry) -> None:
+    """Raise a ValueError for an entry that no run can have written. An index without a checksum needs this test."""
+    name = ".".join(map(str, key))
+    if entry.shape is not None and not isinstance(vars(torch).get(str(entry.dtype)), torch.dtype):
+        raise ValueError(f"{name} has the unknown dtype {entry.dtype!r}")
+    shape = [] if entry.shape is None else entry.shape
+    is_sound = _are_counts(shape) and all(_lies_within(chunk, shape) for chunk in entry.chunks)
+    if not (key and is_sound and entry.is_covered and (entry.shape is None) == (entry.dtype is None)):
+        raise ValueError(f"the entry of {name} is damaged")
+
+
+def _lies_within(chunk: Chunk, shape: Sequence[int]) -> bool:
+    """Return whether a chunk names a range of a file, and a box inside a tensor of this shape."""
+    if not all(map(_are_counts, (chunk.offsets, chunk.sizes, chunk.file, [chunk.start, chunk.length]))):
+        return False
+    if len(chunk.file) != 2 or not len(chunk.offsets) == len(chunk.sizes) == len(shape):
+        return False
+    sides = zip(chunk.offsets, chunk.sizes, shape, strict=True)
+    return 0 in chunk.sizes or all(offset + size <= side for offset, size, side in sides)  # an empty box lies anywhere
+
+
+def _are_counts(values: Any) -> bool:
+    return _is_list_of(values, int) and min(values, default=0) >= 0
+
+
+def _is_list_of(values: Any, kind: type) -> bool:
+    return isinstance(values, list) and all(isinstance(value, kind) for value in values)
 
 
 def _compute_checksum(tensor: torch.Tensor) -> int:

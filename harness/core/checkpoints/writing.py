@@ -14,14 +14,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import IntEnum
 from itertools import chain
-from math import prod
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import torch
 
 from harness.core.checkpoints import metadata
-from harness.core.checkpoints.chunks import INDEX, Entry, Key, Shard, append, file_name
+from harness.core.checkpoints.chunks import INDEX, Entry, Key, Shard, append, encode_index, file_name
 from harness.core.checkpoints.files import durable, read_json, write_json
 
 _NOTES = "unfinished-"  # the prefix of the files through which ranks exchange messages
@@ -143,21 +142,17 @@ def joined_entries(folder: Path, num_ranks: int) -> dict[Key, Entry]:
         for key, fields in read_json(note_of(folder, "chunks", rank)):
             entry = Entry.of_json(fields)
             entries.setdefault(tuple(key), entry._replace(chunks=[])).chunks.extend(entry.chunks)
-    return {key: entry for key, entry in entries.items() if _is_covered(entry)}
+    return {key: entry for key, entry in entries.items() if entry.is_covered}
 
 
 def finish(folder: Path, entries: Mapping[Key, Entry], more: Mapping[str, Any]) -> None:
     """Write index.json, with the extra fields `more`, and `.metadata`. Then delete the ranks' message files."""
     with durable(folder / INDEX) as file:
-        file.write(json.dumps({**more, "entries": [[key, *entry] for key, entry in entries.items()]}).encode())
+        file.write(encode_index(entries, more))
     with durable(folder / metadata.FILE) as file:
         file.write(metadata.metadata_of(entries))
     for path in list(folder.glob(f"{_NOTES}*")):
         path.unlink()
-
-
-def _is_covered(entry: Entry) -> bool:
-    return sum(prod(chunk.sizes) for chunk in entry.chunks) == prod(entry.shape or ())
 
 
 def _split_items(items: Iterable[Item]) -> Iterator[_Offer]:
