@@ -14,10 +14,11 @@ Checks read two different samples, since a `collate_fn` may need pairs, and h5py
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from functools import cached_property
 from numbers import Number
-from typing import Any
+from typing import Any, Self
 
 import numpy as np
 import torch
@@ -31,7 +32,7 @@ from harness.problems.streams.samples import copied
 from harness.problems.streams.stream import SHARE_INDICES, Stream
 from harness.problems.users.custom.sample_users import UserPart
 from harness.state.batch_objects import is_batch_object, wrap_object
-from harness.state.random_streams import forked_generators
+from harness.state.random_streams import GeneratorStates, forked_generators
 
 _TARGETS = ("label", "labels", "target", "targets", "y")  # usual keys of the target
 _LISTED = 8  # the most samples that an error message lists
@@ -69,6 +70,12 @@ class Batches:
         rule = "must be a map-style dataset, with __len__ and __getitem__, or an IterableDataset, and no DataLoader"
         require(is_map, self.field, rule, kind.__name__)
         require(kind is Stream or len(self.dataset) > 0, self.field, "must have at least one sample", 0)
+
+    def with_collate_fn(self, collate_fn: Callable) -> Self:
+        """Return the batches of the same dataset, made by another `collate_fn`."""
+        batches = replace(self, collate_fn=collate_fn)
+        _ = batches._generators  # search for them now, and not on a worker's clock
+        return batches
 
     def read(self, indices: list[int]) -> tuple[tuple, dict[str, Any], Any]:
         """Return the model's positional and keyword arguments, and the target. Leaves are tensors or `ObjectRow`s."""
@@ -127,7 +134,7 @@ class Batches:
         samples = []
         try:
             if read_many:
-                return read_many(indices)
+                return self._read_together(indices)
             for index in indices:
                 samples.append(self.dataset[index])
             return samples
@@ -141,6 +148,27 @@ class Batches:
             fix = "correct the dataset or its files"
             with reported(f"{_describe_samples(failed)} of {self.field} cannot be read", fix):
                 raise
+
+    def _read_together(self, indices: list[int]) -> Any:
+        """Call `__getitems__` with each index once. A batch that spans two epochs can repeat one, which h5py refuses.
+
+        A dataset that augments, or that returns a finished batch, may give another batch for fewer indices. So it
+        gets the repeated indices too, unless it refuses them.
+        """
+        read_many = self.dataset.__getitems__
+        if len(set(indices)) == len(indices) or isinstance(self.dataset, Stream):
+            return read_many(indices)
+        distinct = sorted(set(indices))
+        if len(self.dataset) > 1 and not self._generators:  # finding the generators of one sample would lead back here
+            generators = GeneratorStates.now()
+            samples = read_many(list(distinct))
+            is_batch = self.collate_fn and _has_rows(samples, len(distinct))
+            if _is_list_of_samples(samples, len(distinct)) and not is_batch and not generators.have_advanced():
+                return _repeat_samples(samples, distinct, indices)
+            generators.restore()
+        with suppress(Exception):  # if the cause is not the repeated index, the next call fails too
+            return read_many(indices)
+        return _repeat_samples(read_many(list(distinct)), distinct, indices)
 
     def _blame_samples(self, indices: list[int]) -> UserError | None:
         """Narrow a failing batch down to one sample, two samples or all of them, and return that part's error."""
@@ -240,6 +268,31 @@ def _describe_samples(indices: list[int]) -> str:
     indices = [index % SHARE_INDICES for index in indices]  # of a divided stream, the positions within the share
     *first, last = indices if len(indices) <= _LISTED else [*indices[:_LISTED], f"{len(indices) - _LISTED} more"]
     return f"samples {', '.join(map(str, first))} and {last}" if first else f"sample {last}"
+
+
+def _repeat_samples(samples: Any, distinct: list[int], indices: list[int]) -> Any:
+    """Return what `__getitems__` would give for `indices`, from the samples or batch that it gave for `distinct`."""
+    position_of = {index: position for position, index in enumerate(distinct)}
+    positions = [position_of[index] for index in indices]
+    if not _is_list_of_samples(samples, len(distinct)):
+        if not _has_rows(samples, len(distinct)):
+            raise TypeError("the batch repeats a sample, so __getitems__ must return a list, or arrays with a row each")
+        return tree_map(lambda rows: rows[positions], samples)
+    repeated = []
+    used = set()
+    for position in positions:  # a sample's second use gets a copy, since `collate_fn` may change samples in place
+        repeated += _copy_samples([samples[position]]) if position in used else [samples[position]]
+        used.add(position)
+    return repeated
+
+
+def _is_list_of_samples(value: Any, num_samples: int) -> bool:
+    return isinstance(value, list) and len(value) == num_samples
+
+
+def _has_rows(batch: Any, num_samples: int) -> bool:
+    """Return whether a value consists of tensors and arrays that have one row for each sample."""
+    return all(getattr(leaf, "shape", ())[:1] == (num_samples,) for leaf in tree_leaves(batch))
 
 
 def _copy_samples(samples: list[Any]) -> list[Any]:
