@@ -329,6 +329,10 @@ class Problem(Component, ABC):
         with dry_run_model(self) as model:  # a large model ran out of memory; its terms are still found, but not tested
             return find_terms(cast(Inspected, self), model, has_values=False)
 
+    def _renew_users_objects(self) -> None:
+        """Before a training, replace the user's objects that may remember the checks or an earlier training."""
+        return
+
     def _build_rank_loss(self, device: torch.device) -> RankLoss | None:
         """Return a rank's own copy of the loss, if that is an object which may have state."""
         return None

@@ -57,6 +57,13 @@ class Losses:
         """Return a new copy for a rank to train with; None if all ranks can share one."""
         return None if self._is_shared else RankLoss(self._build_copy(), self._setting, self._device)
 
+    def renew(self) -> None:
+        """Replace the copies that outlast a training. A closure or a bound argument can hold state that is not seen."""
+        if self._is_shared:
+            self.first = self._build_copy()
+        elif self._evaluated is not None:
+            self._evaluated = self._build_copy()
+
     def find_shared_object(self) -> Callable | None:
         """Return the loss if it has state but cannot be copied, since each build gives the same object; else None."""
         if isinstance(self.first, partial):  # each build makes a new `partial`, but around the same function

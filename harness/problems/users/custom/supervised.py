@@ -187,6 +187,18 @@ class Supervised(Layered):
         return None if self.loss_ == OWN or self.is_fake else self._get_losses(device).build_for_rank()
 
     @override
+    def _renew_users_objects(self) -> None:
+        if self.is_fake:
+            return
+        with unwatched():
+            for key, made in list(self._made.items()):
+                if isinstance(made, Losses):
+                    made.renew()
+                elif isinstance(made, Batches) and (collating := self._import_collate_fn(key)):
+                    with forked_generators(self.seed):
+                        self._made[key] = made.with_collate_fn(make_function(*collating))
+
+    @override
     def _find_shared_loss(self, device: torch.device) -> Callable | None:
         return None if self.loss_ == OWN else self._get_losses(device).find_shared_object()
 
@@ -205,9 +217,10 @@ class Supervised(Layered):
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the loss of a fixed random subset of each dataset, the test accuracy, and the user's metrics."""
-        train = evaluate_set(self, model, "dataset", {} if self.test_dataset else self._metrics)
-        test = evaluate_set(self, model, "test_dataset", self._metrics) if self.test_dataset else {}
-        if test or "accuracy" not in self._metrics:  # the training set reports an accuracy only as a user's metric
+        metrics = self._build_metrics()
+        train = evaluate_set(self, model, "dataset", {} if self.test_dataset else metrics)
+        test = evaluate_set(self, model, "test_dataset", metrics) if self.test_dataset else {}
+        if test or "accuracy" not in metrics:  # the training set reports an accuracy only as a user's metric
             train.pop("accuracy", None)
         return {f"train/{key}": train[key] for key in train} | {f"eval/{key}": test[key] for key in test}
 
@@ -241,7 +254,7 @@ class Supervised(Layered):
 
     @override
     def notices(self) -> list[str]:
-        _ = self._metrics  # build the metrics now, so that a mistake is reported before the run
+        self._build_metrics()  # build the metrics now, so that a mistake is reported before the run
         notes = list_test_set_notes(self)
         if self.loss_terms.grows_with_samples:
             notes.append(
@@ -352,10 +365,9 @@ class Supervised(Layered):
             field = f"problem.{name}"
             dtype = getattr(torch, self.dtype)
             node = imported(getattr(self, name), field)
-            key = "test_collate_fn" if name == "test_dataset" and self.test_collate_fn else "collate_fn"
-            collating = imported(getattr(self, key), f"problem.{key}") if getattr(self, key) else None
+            collating = self._import_collate_fn(name)
             with forked_generators(self.seed):
-                collate_fn = make_function(collating, f"problem.{key}") if collating else None
+                collate_fn = make_function(*collating) if collating else None
                 dataset = vars(self).get("training_stream") if name == "dataset" else None
                 if dataset is None:  # otherwise reuse the parent process's stream, which knows the first samples
                     epoch = self.epoch_samples if name == "dataset" else None
@@ -368,16 +380,21 @@ class Supervised(Layered):
                 self._made[name] = batches
         return self._made[name]
 
+    def _import_collate_fn(self, name: str) -> tuple[dict[str, Any], str] | None:
+        """Return the value and the name of the setting that collates "dataset" or "test_dataset", if it has one."""
+        key = "test_collate_fn" if name == "test_dataset" and self.test_collate_fn else "collate_fn"
+        field = f"problem.{key}"
+        return (imported(getattr(self, key), field), field) if getattr(self, key) else None
+
     def _get_losses(self, device: torch.device) -> Losses:
         if device not in self._made:
             self._made[device] = Losses(self.loss_, self.dtype, device, self.seed, self.is_fake)
         return self._made[device]
 
-    @property
-    def _metrics(self) -> dict[str, Any]:
-        if "metrics" not in self._made:
-            self._made["metrics"] = build_metrics(self.metrics)
-        return self._made["metrics"]
+    def _build_metrics(self) -> dict[str, Any]:
+        """Return new metrics for one evaluation. Their random numbers are equal each time, and affect nothing else."""
+        with forked_generators(self.seed):
+            return build_metrics(self.metrics)
 
     @cached_property
     def _caster(self) -> Caster:
@@ -385,7 +402,7 @@ class Supervised(Layered):
 
     @cached_property
     def _made(self) -> _PerProcess:
-        """This process's objects: `Batches` by dataset name, `Losses` by device, "metrics" and "structure"."""
+        """This process's objects: `Batches` by dataset name, `Losses` by device, and "structure"."""
         return _PerProcess()
 
     @property

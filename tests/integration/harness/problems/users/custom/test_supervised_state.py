@@ -1,0 +1,76 @@
+"""No two trainings share a user's metric, loss or `collate_fn`, so a run does not depend on its baseline."""
+
+import json
+from pathlib import Path
+
+import pytest
+from commands import command
+
+CODE = '''
+import torch
+from torch.nn.functional import cross_entropy
+
+
+def make_data():
+    features = torch.randn(64, 4, generator=torch.Generator().manual_seed(0))
+    return torch.utils.data.TensorDataset(features, features[:, :3].argmax(1))
+
+
+class Counter:
+    """As a metric, it reports how often it has been called."""
+
+    calls = 0
+
+    def __call__(self, *arguments):
+        self.calls += 1
+        return self.calls
+
+
+class Curriculum(Counter):
+    def __call__(self, samples):
+        features, labels = torch.utils.data.default_collate(samples)
+        return features * (1 + super().__call__() / 1000), labels
+
+
+def anneal(outputs, targets, count):
+    return cross_entropy(outputs, targets) * (1 + count() / 1e6)
+
+
+def make_closure():
+    count = Counter()
+    return lambda outputs, targets: anneal(outputs, targets, count)
+'''
+PROBLEM = """
+defaults: [custom, _self_]
+model: {_target_: torch.nn.Linear, in_features: 4, out_features: 3}
+dataset: {_target_: remembering.make_data}
+metrics: {calls: {_target_: remembering.Counter}}
+minibatch_size: 8
+"""
+CASES = {
+    "collate_fn": "loss: torch.nn.CrossEntropyLoss\ncollate_fn: remembering.Curriculum",
+    "closure": "loss: remembering.make_closure",
+    "argument": "loss: {_target_: remembering.anneal, count: {_target_: remembering.Counter}}",
+}
+
+
+def read_curves(folder: Path) -> list[tuple[float, float]]:
+    rows = map(json.loads, (folder / "history.jsonl").read_text().splitlines())
+    return [(row["train/loss"], row["train/calls"]) for row in rows]
+
+
+@pytest.mark.slow(except_for=["collate_fn-sim_ethernet"], all_cases=True)
+@pytest.mark.parametrize("hardware", ["sim_ethernet", "cpu"])
+@pytest.mark.parametrize("case", CASES)
+def test_a_run_is_the_same_with_and_without_its_baseline(case: str, hardware: str, tmp_path: Path) -> None:
+    (tmp_path / "problem").mkdir()
+    (tmp_path / "problem" / "remembering.yaml").write_text(PROBLEM + CASES[case])
+    (tmp_path / "remembering.py").write_text(CODE)
+    chosen = [f"--config-dir={tmp_path}", "problem=remembering", "algorithm=all_reduce", f"hardware={hardware}"]
+    chosen += ["hardware.num_workers=2", "budget.epochs=2", "budget.observations=2", "tracking=files"]
+    for baseline in ("none", "fresh"):
+        done = command(*chosen, f"baseline={baseline}", f"hydra.run.dir={tmp_path / baseline}", runs_dir=tmp_path)
+        assert done.returncode == 0, done.stderr
+    curves = read_curves(tmp_path / "fresh")
+    assert curves == read_curves(tmp_path / "none")
+    assert {calls for _, calls in curves} == {1}  # each evaluation has new metrics
