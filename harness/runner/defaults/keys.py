@@ -20,14 +20,23 @@ PROBLEMS_BATCH = "${problem.minibatch_size}"
 
 
 def replace_setting_(defaults: Defaults, setup: Setup, key: str, value: Any, reason: str) -> Setup:
-    """Replace a setting of the algorithm or the problem in the configuration, and return the setup that has it."""
+    """Replace any setting in the configuration, and return the setup for the later rules.
+
+    That setup has the new value of an algorithm, a problem, hardware or a data policy. All other parts get theirs after
+    the last rule, when the whole setup is built again.
+    """
     if not defaults.replace_(key, value, reason):
         return setup
-    return rebuild_group(defaults, setup, key.partition(".")[0])
+    group = key.partition(".")[0]
+    if group == "algorithm":
+        return rebuild_group(defaults, setup, group)
+    if group in ("hardware", "data"):
+        setup = rebuild_group(defaults, setup, group)
+    return rebuild_group(defaults, setup, "problem")  # its file may refer to any other setting, such as the seed
 
 
 def rebuild_group(defaults: Defaults, setup: Setup, group: str) -> Setup:
-    """Return the setup with the algorithm, the hardware or the problem that the configuration now describes."""
+    """Return the setup with one of its components, such as the algorithm, as the configuration now describes it."""
     if group != "problem":
         return replace(setup, **{group: build(defaults.config[group], group)})
     problem = built_problem(defaults.config.problem).starting_from(setup.settings.weights.file)

@@ -1,6 +1,7 @@
 """Defaults that give way to the chosen options, and values of users that do not."""
 
 import json
+from operator import attrgetter
 
 import pytest
 from commands import command
@@ -209,6 +210,39 @@ def run_in(directory, *overrides, resumes=False):
         Invocation.current().move_to(directory)
         run_config(OmegaConf.masked_copy(config, [key for key in config if key != "hydra"]), resumes=resumes)
     return Record(directory).manifest()
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("algorithm.batch_size", 8),
+        ("problem.test_fraction", 0.1),
+        ("hardware.num_workers", 3),
+        ("data.order", "storage"),
+        ("tracking.project", "mine"),
+        ("seed", 3),
+        ("budget.epochs", 2.0),
+        ("budget.observations", 5),
+        ("target.metric", "eval/loss"),
+        ("loader.prefetch_factor", 3),
+        ("weights.save", False),
+        ("checkpoint.keep", 1),
+        ("faults.max_restarts", 3),
+        ("measured.step_s", 0.5),
+    ],
+)
+def test_a_suggestion_reaches_a_setting_of_every_group(key, value, monkeypatch):
+    monkeypatch.setattr(AllReduce, "suggest_defaults", lambda *_: [Suggestion(key, value, "it suits")])
+    setup, _ = typed("algorithm=all_reduce", DIGITS)
+    holder = setup if hasattr(setup, key.partition(".")[0]) else setup.settings
+    assert attrgetter(key)(holder) == value
+
+
+def test_a_run_with_a_suggested_budget_resumes(tmp_path, monkeypatch):
+    monkeypatch.setattr(AllReduce, "suggest_defaults", lambda *_: [Suggestion("budget.epochs", 0.1, "it is enough")])
+    chosen = ["algorithm=all_reduce", DIGITS, "hardware.num_workers=2"]
+    assert run_in(tmp_path / "run", *chosen)["config"]["budget"]["epochs"] == 0.1
+    assert run_in(tmp_path / "run", *chosen, "budget.epochs=0.2", resumes=True)["config"]["budget"]["epochs"] == 0.2
 
 
 def test_a_run_whose_workers_have_given_way_resumes(tmp_path):
