@@ -9,9 +9,11 @@
 5. A user's model is copied if two builds share layers (`model_copies.py`).
 """
 
+import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from contextvars import ContextVar
+from dataclasses import fields
 from functools import partial, wraps
 from typing import Any
 
@@ -170,12 +172,23 @@ def seeded_and_watched(build_model: Callable[..., nn.Module]) -> Callable[..., n
             if isinstance(layer, nn.RNNBase):
                 vars(layer)["flatten_parameters"] = _leave_parameters
         if problem._weights_file is not None and str(device) != "meta":
-            load_weights_(model, problem._weights_file)
+            load_weights_(model, problem._weights_file, hint=_suggest_earlier_reading(problem))
         if _of_this_rank.get() is not None and str(device) != "meta" and not problem.is_fake:
             watch(model, seed)
         return model
 
     return build
+
+
+def _suggest_earlier_reading(problem: Any) -> str:
+    """Return a clause with the settings that read a problem's files as earlier releases did; "" if it does so."""
+    overrides = []
+    for field in fields(problem):
+        if not field.metadata.get("is_reading_option") or field.name in problem._inert_settings:
+            continue
+        if getattr(problem, field.name) != field.metadata["earlier"]:
+            overrides.append(f"problem.{field.name}={json.dumps(field.metadata['earlier'])}")
+    return f"and set {' '.join(overrides)} if that run did, or is older than the setting" if overrides else ""
 
 
 def watch(model: nn.Module, seed: int, device: torch.device | None = None) -> None:

@@ -110,7 +110,7 @@ def files_of(path: Path) -> list[Path]:
     return [*shards_of(path), *rest, *adapter]
 
 
-def load_weights_(model: nn.Module, path: Path, field: str = "weights.load") -> None:
+def load_weights_(model: nn.Module, path: Path, field: str = "weights.load", hint: str = "") -> None:
     """Copy saved weights into a model. A tied tensor needs only one of its names.
 
     Saved adapters go into the model's adapters if their type, shapes and scaling match, and are otherwise merged into
@@ -118,6 +118,7 @@ def load_weights_(model: nn.Module, path: Path, field: str = "weights.load") -> 
 
     Args:
         field: the setting that names the file, for errors.
+        hint: a clause that ends the error about a file that does not fit.
 
     Raises:
         UserError: if a file cannot be read, or does not fit the model.
@@ -143,7 +144,8 @@ def load_weights_(model: nn.Module, path: Path, field: str = "weights.load") -> 
 
     # Case 1: the file has the model's own names.
     if base is None or added_shapes.keys() & saved.keys():
-        _copy_values_(saved, into=state, required=state, source=source, fix="choose the problem that wrote it")
+        fix = "choose the problem that wrote it" + (f", {hint}" if hint else "")
+        _copy_values_(saved, into=state, required=state, source=source, fix=fix)
         return
 
     # Case 2: the file has the base model's names. Saved adapters that fit, if any, are in `rest`.

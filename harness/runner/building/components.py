@@ -24,6 +24,7 @@ from harness.records.tracking import DEFAULT_PROJECT, Tracking, WandB
 from harness.records.tracking.users_tracker import wrap_tracker
 from harness.runner.defaults import apply_rules_
 from harness.runner.defaults.batch import find_num_workers
+from harness.runner.defaults.earlier import keep_sweeps_defaults_
 from harness.runner.kinds import choose_kind
 from harness.runner.scaling import Measurements
 from harness.runner.settings import WORKERS, Settings, Weights
@@ -49,6 +50,7 @@ SECTIONS |= {"loader": Loader, "measured": Measurements}
 def build_unscaled_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
     """Return the setup as `build_setup` does, without the effect of `measured.*`. The settings in `kept` stay."""
     defaults = Defaults(config, Invocation.current(), kept)
+    keep_sweeps_defaults_(defaults)
     _mark_typed_project_(defaults)
     try:
         setup = build_components(config)
