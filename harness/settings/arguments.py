@@ -19,6 +19,28 @@ def is_override(argument: str) -> bool:
     return not argument.startswith("-") and ("=" in argument or argument.startswith("~"))
 
 
+def select_last_overrides(arguments: Sequence[str]) -> list[str]:
+    """Return the overrides that take effect, which are the last ones of each setting.
+
+    >>> select_last_overrides(["-m", "++budget.epochs=2", "seed=1", "budget.epochs=1"])
+    ['budget.epochs=1', 'seed=1']
+    """
+    last = {}
+    for override in filter(is_override, arguments):
+        last[override.partition("=")[0].lstrip("+~")] = override
+    return list(last.values())
+
+
+def list_changed_overrides(earlier: Sequence[str], later: Sequence[str]) -> list[str]:
+    """Return the overrides that take effect in the later command line, and did not in the earlier one.
+
+    >>> list_changed_overrides(["seed=0", "budget.epochs=2", "budget.epochs=1"], ["seed=0", "budget.epochs=2"])
+    ['budget.epochs=2']
+    """
+    in_effect = select_last_overrides(earlier)
+    return [override for override in select_last_overrides(later) if override not in in_effect]
+
+
 def is_sweep(arguments: Sequence[str]) -> bool:
     """Return whether a command line asks for several runs."""
     return any(flag in arguments for flag in FLAGS)

@@ -8,7 +8,7 @@ from hydra.core.override_parser.types import Quote, QuotedString
 from harness.commands.sweeps.resume import KEY, saved_arguments, sweep_continued, sweep_restarted
 from harness.errors import UserError
 from harness.records.jobs import AUTO
-from harness.settings.arguments import is_override, is_sweep
+from harness.settings.arguments import is_override, is_sweep, list_changed_overrides
 from harness.settings.outside_hydra import composed_as_typed
 from harness.settings.saved_command import SavedCommand
 
@@ -49,7 +49,8 @@ def _continue_run(name: str, typed: Sequence[str], says: bool) -> list[str]:
     if command is None:
         raise UserError(f"{setting} names a run without checkpoints: start a new one with checkpoint.every_s=600")
     saved, typed = command.entered(typed, says)  # this also changes to the run's working directory
-    changed_keys = {_get_key(word) for word in filter(is_override, typed) if word not in saved}
+    changed_keys = set(map(_get_key, list_changed_overrides(saved, typed)))
+    changed_keys |= {key.lstrip("+") for key in changed_keys}  # a saved `key=1` must not come before a typed `+key=2`
     superseded = [word for word in filter(is_override, saved) if _get_key(word) in changed_keys or word in typed]
     still_valid = [word for word in saved if word not in superseded]  # without those that were changed or typed again
     run_folder = QuotedString(str(command.places.now), Quote.single).with_quotes()

@@ -13,7 +13,7 @@ from harness.commands.sweeps.typed_values import explain_lost_value, only_adds_v
 from harness.environment.importing import import_without_collecting
 from harness.errors import UserError
 from harness.records.jobs import AUTO, Command, jobs_of
-from harness.settings.arguments import is_override, of_hydra
+from harness.settings.arguments import is_override, of_hydra, select_last_overrides
 from harness.settings.defaults import SWEEP_FILE
 from harness.settings.folders import CONF, CONFIG_DIR, folders, shown
 from harness.settings.saved_command import SavedCommand
@@ -236,4 +236,4 @@ def saved_arguments(directory: Path, file: str = FILE) -> list[str] | None:
 
 def _select_run_overrides(arguments: Sequence[str]) -> set[str]:
     """Return the overrides that decide the sweep's runs, without the overrides of its folder or its launcher."""
-    return set(filter(decides_runs, arguments))
+    return set(filter(decides_runs, select_last_overrides(arguments)))

@@ -53,7 +53,8 @@ def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:
     resumes = [argument for argument in arguments if argument.startswith("resume=")]
     if not resumes:
         return list(arguments), None
-    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415 - imports Hydra, unlike --help
+    from harness.settings.arguments import list_changed_overrides  # noqa: PLC0415 - imports Hydra, unlike --help
+    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415
 
     rest = [argument for argument in arguments if argument not in resumes]
     name = resumes[-1].removeprefix("resume=")
@@ -63,9 +64,8 @@ def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:
     folder = newest if name == "last" else Path(name).expanduser()
     if (command := SavedCommand.read(folder, ARGUMENTS)) is None:
         raise UserError(f"resume={name} must name a tuning, such as runs/tunings/<time>: {folder} is none")
-    for word in rest:
-        is_setting = "=" in word and not word.startswith("-")  # any other word is a flag, or a flag's value
-        is_allowed = not is_setting or word.startswith(MAY_CHANGE) or word in command.arguments
+    for word in list_changed_overrides(command.arguments, rest):
+        is_allowed = word.startswith(MAY_CHANGE)
         require(is_allowed, f"resume={name}", "continues with its own settings: leave out others, or resume=", word)
     saved, rest = command.entered(rest)  # changes to the tuning's working directory, and adapts the paths to that
     return [*saved, *rest], command.places.now  # the tuning's folder, as an absolute path

@@ -24,7 +24,7 @@ from harness.runner.checks.workers import fit_workers_to_layers
 from harness.runner.identity import identify_problem
 from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
-from harness.settings.arguments import is_override
+from harness.settings.arguments import list_changed_overrides
 from harness.settings.build import setting_names
 from harness.settings.folders import shown
 from harness.settings.from_environment import is_hidden, leaves
@@ -43,12 +43,12 @@ _LIMITS = ("budget.steps", "budget.tokens", "budget.rounds", "budget.seconds", "
 
 
 class Typed:
-    """The settings and options that the user has typed now, but not when the run last started."""
+    """The settings and options that the user has typed now with other values than when the run last started."""
 
     def __init__(self, setup: Setup, manifest: Mapping[str, Any]) -> None:
-        new = [word for word in setup.invocation.arguments if word not in manifest.get("arguments", ())]
+        new = list_changed_overrides(manifest.get("arguments", ()), setup.invocation.arguments)
         # An override has the form `+key=value`, `group/part=option` or `group@key=option`.
-        keys = (word.partition("=")[0].lstrip("+~").rpartition("@")[2] for word in new if is_override(word))
+        keys = (word.partition("=")[0].lstrip("+~").rpartition("@")[2] for word in new)
         self.keys = {key.replace("/", ".") for key in keys}
 
     def covers(self, key: str) -> bool:

@@ -267,3 +267,10 @@ def test_the_command_compares_the_old_jobs_with_the_new_ones(project):
     assert done.returncode == 0 and "2 jobs finished" in done.stdout, done.stderr
     (second,) = first.parent.glob("1-gossip-*")
     assert Record(first).summary() == before and Record(second).manifest()["group"] == first.parent.name
+
+
+def test_overrides_in_another_order_are_compared_by_their_last_values():
+    train("seed=0", "seed=1")
+    with pytest.raises(UserError, match="it has seed=1 and this command has seed=0"):
+        train("seed=1", "seed=0", "resume=last")
+    assert train("seed=0", "seed=1", "resume=last") == []

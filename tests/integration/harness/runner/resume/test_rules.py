@@ -253,3 +253,9 @@ def test_a_finished_asynchronous_run_goes_on_with_its_period_of_checkpoints(type
     typed(*settings, "hydra.run.dir=run", "budget.epochs=3", "checkpoint.keep=1", "checkpoint.every_epochs=2")
     typed("resume=run", "budget.epochs=9")
     assert CheckpointFolder(tmp_path / "run").latest().number == 6  # after 2, 3, 4, 6, 8 and 9 epochs
+
+
+def test_a_resume_takes_values_that_the_first_command_had_overridden(typed, tmp_path):
+    started(typed, "run", "budget.epochs=2", "budget.epochs=1", "algorithm.learning_rate=0.02", "checkpoint.keep=1")
+    assert "was 0.02, and is 0.01" in typed("resume=run", "budget.epochs=2", "algorithm.learning_rate=0.01")
+    assert Record(tmp_path / "run").summary()["progress/epoch"] == pytest.approx(2, abs=0.12)  # within one batch
