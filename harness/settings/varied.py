@@ -12,6 +12,7 @@ from hydra.core.override_parser.types import ChoiceSweep, Override, RangeSweep, 
 from omegaconf import OmegaConf
 
 from harness.environment.sizes import JOBS
+from harness.errors import UserError
 from harness.records.canonical import digest
 from harness.settings.from_environment import unless_read
 
@@ -62,6 +63,26 @@ def num_values(override: Override) -> int:
         steps = (float(value.stop or 0) - float(value.start or 0)) / float(value.step) if value.step else math.inf
         return max(0, math.ceil(steps)) if abs(steps) < sys.maxsize else sys.maxsize
     return len(value.list) if isinstance(value, ChoiceSweep) else 1
+
+
+def expand_values(override: Override) -> list[str]:
+    """Return the values of a list, a range or a glob, as they would be typed.
+
+    Raises:
+        UserError: if there are none, or if a glob was parsed without the loader that knows the options.
+    """
+    is_glob = override.value_type is ValueType.GLOB_CHOICE_SWEEP
+    if is_glob and override.config_loader is None:
+        raise UserError(f"{override.input_line} works only in a sweep: list the options, with commas between them")
+    values = list(override.sweep_string_iterator())
+    if values:
+        return values
+    if is_glob:
+        fix = "change the pattern, or name the folder of your own options with --config-dir"
+        raise UserError(f"{override.input_line} matches no option: {fix}")
+    raise UserError(
+        f"{override.input_line} has no values: give it at least one, and mind that a range excludes its end"
+    )
 
 
 def _list_sweep_values(override: Override) -> list[str]:

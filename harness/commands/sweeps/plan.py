@@ -36,7 +36,7 @@ from harness.settings.default_problem import USUAL_PROBLEM
 from harness.settings.invocation import Invocation, make_current, restored
 from harness.settings.mistakes import MISTAKES
 from harness.settings.outside_hydra import GROUPS
-from harness.settings.varied import folder_name, label, num_values, parsed, settings_of
+from harness.settings.varied import expand_values, folder_name, label, num_values, parsed, settings_of
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 
@@ -304,7 +304,7 @@ def combinations(overrides: Sequence[str], loader: ConfigLoader | None = None) -
     ['algorithm=ddp', 'problem=cnn', 'seed=1']
 
     Raises:
-        UserError: for a range without steps, or too many jobs.
+        UserError: for a range without steps, a setting without values, or too many jobs.
     """
     all_overrides = OverridesParser.create(config_loader=loader).parse_overrides(list(overrides))
     # If a setting occurs twice, the last one counts.
@@ -323,7 +323,7 @@ def _expand_override(override: Override) -> list[str]:
     if not override.is_discrete_sweep():
         example = f"{key}=range(start,stop,step)"
         raise UserError(f"{override.input_line} has endless values: use {example}, or let hydra/sweeper=optuna choose")
-    return [f"{key}={value}" for value in override.sweep_string_iterator()]
+    return [f"{key}={value}" for value in expand_values(override)]
 
 
 def _check_job(checks: JobChecks, overrides: tuple[str, ...], number: int) -> Mapping[str, str]:

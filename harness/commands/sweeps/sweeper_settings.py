@@ -1,6 +1,7 @@
 """Checks the settings of a command's sweeper and launcher before Hydra starts. It imports nothing heavy.
 
 Hydra builds the sweeper and the launcher before it picks among swept options, so these options cannot configure them.
+A sweep is refused only if that would change which jobs run, where they run, or what runs beside a timed job.
 """
 
 import itertools
@@ -19,11 +20,13 @@ from harness.settings.arguments import without_settings_of_swept
 from harness.settings.mistakes import MISTAKES
 from harness.settings.outside_hydra import load_command
 from harness.settings.users_files import list_values
-from harness.settings.varied import parsed, settings_of
+from harness.settings.varied import expand_values, parsed, settings_of
 from harness.terminal.calls import choose_wording
 from harness.terminal.commands import typed
 
 _SPEED_SETTINGS = ("n_jobs", "max_batch_size", "train_once")  # these settings of our sweeper change no job's result
+_LAUNCHER = "hydra.launcher._target_"
+_SWEEPER = "hydra.sweeper._target_"
 
 
 def check_sweeper_settings(arguments: Sequence[str]) -> None:
@@ -43,7 +46,7 @@ def check_sweeper_settings(arguments: Sequence[str]) -> None:
         if not override.is_discrete_sweep() or not loader.get_group_options(override.key_or_group):
             continue  # it does not sweep the options of a config group
         group = override.get_key_element()
-        choices = [f"{group}={option}" for option in override.sweep_string_iterator()]
+        choices = [f"{group}={option}" for option in expand_values(override)]
         for choice in choices:
             if ignored := _find_ignored_setting([*shared, choice], in_effect, typed_keys):
                 reason = f"{choice} sets {ignored}, which Hydra ignores if {group} has several values"
@@ -64,11 +67,27 @@ def check_sweeper_settings(arguments: Sequence[str]) -> None:
 def _find_ignored_setting(arguments: Sequence[str], in_effect: Mapping[str, Any], typed_keys: Container[str]) -> str:
     """Return "key=value" for a setting of the sweeper or launcher that a job changes and nobody has typed; else ""."""
     with suppress(*MISTAKES):  # the job reports these mistakes
-        for key, value in _read_settings(load_command(arguments, RunMode.MULTIRUN)[1]).items():
+        wanted = _read_settings(load_command(arguments, RunMode.MULTIRUN)[1])
+        harmless = _list_harmless_prefixes(wanted, in_effect)
+        for key, value in wanted.items():
+            if key.startswith(harmless):
+                continue
             swept_key = _get_key(key.partition(".params.")[2])  # "seed" for hydra.sweeper.params.seed; else ""
             if value != in_effect.get(key) and swept_key not in typed_keys:  # typed values replace those in `params`
                 return f"{key}={value}"
     return ""
+
+
+def _list_harmless_prefixes(wanted: Mapping[str, Any], in_effect: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the beginnings of the keys that a job may set in vain, since the sweep gives the same results anyway."""
+    prefixes = []
+    # Both launchers use only this machine, and under the basic one nothing runs beside a timed job.
+    if wanted[_LAUNCHER].endswith(".JoblibLauncher") and in_effect[_LAUNCHER].endswith(".BasicLauncher"):
+        prefixes.append("hydra.launcher.")
+    # Both sweepers run every combination of values.
+    if wanted[_SWEEPER].endswith(".BasicSweeper") and in_effect[_SWEEPER].endswith(".TwinclockSweeper"):
+        prefixes += [_SWEEPER, "hydra.sweeper.max_batch_size"]
+    return tuple(prefixes)
 
 
 def _get_key(override: str) -> str:

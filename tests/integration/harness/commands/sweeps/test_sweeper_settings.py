@@ -1,10 +1,12 @@
 """Sweeps over options whose files set the sweeper or the launcher."""
 
+import re
 import shlex
 from pathlib import Path
 
 import pytest
 from commands import command
+from extras import needs
 from hydra.types import RunMode
 
 from harness.commands.run.hydra_main import for_hydra
@@ -21,6 +23,10 @@ FILES = {
     "experiment/alone": "defaults: [override /algorithm: ddp]\nhydra: {sweeper: {n_jobs: 1, train_once: false}}",
     "experiment/search": "defaults: [override /hydra/sweeper: optuna]",
     "experiment/slurm": "defaults: [override /hydra/launcher: submitit_slurm]",
+    "experiment/joblib": "defaults: [override /algorithm: ddp, override /hydra/launcher: joblib]",
+    "experiment/in_turn": "defaults: [override /algorithm: sgd, override /hydra/launcher: joblib]\n"
+    "hydra: {launcher: {n_jobs: 1}}",
+    "experiment/grid": "defaults: [override /hydra/sweeper: basic]",
     "experiment/long": "hydra: {launcher: {timeout_min: 600}}",
     "sweep/studies": "hydra.sweeper.params: {experiment: 'seeds,plain'}",
     "hardware/two_nodes": "hydra: {launcher: {nodes: 2}}",
@@ -54,6 +60,7 @@ def read_commands(error):
         ("experiment=seeds,plain hydra/sweeper=optuna", "hydra.sweeper.params.seed", 2),
         ("experiment=slurm,plain", "experiment=slurm sets hydra.launcher.", 2),
         ("experiment=long,plain hydra/launcher=submitit_slurm", "hydra.launcher.timeout_min=600", 2),
+        ("experiment=in_turn,joblib hydra/launcher=joblib", "hydra.launcher.n_jobs=1", 2),
         ("hardware=two_nodes,cpu hydra/launcher=submitit_slurm", "hydra.launcher.nodes=2", 2),
     ],
 )
@@ -80,10 +87,33 @@ def test_a_sweep_that_would_ignore_its_files_is_refused_with_commands_that_are_n
         "experiment=slurm algorithm=ddp,fsdp algorithm/optimizer=adam,sgd",
         "experiment=long,plain hydra/launcher=submitit_slurm hydra.launcher.timeout_min=5",
         "experiment=plain,unknown",
+        "experiment=joblib,in_turn,plain",
+        "experiment=grid,plain",
     ],
 )
 def test_a_sweep_that_loses_nothing_is_left_to_hydra(words):
     assert words.split()[0] in for_hydra(["-m", "--config-dir", "study", *words.split()])
+
+
+@needs("hydra_plugins.hydra_joblib_launcher")
+def test_presets_that_choose_joblib_run_and_report_their_jobs():
+    words = ["-m", "--config-dir", "study", "experiment=joblib,in_turn", *QUICK, "hardware.num_workers=1"]
+    done = command(*words, "tracking=files", "hydra.sweeper.n_jobs=1")
+    assert done.returncode == 0, done.stderr
+    assert re.findall(r"experiment=(\w+) +finished", done.stdout) == ["joblib", "in_turn"]
+
+
+@pytest.mark.parametrize("sweeper", ["twinclock", "basic", "optuna"])
+def test_a_glob_without_a_match_is_refused(sweeper):
+    with pytest.raises(UserError, match=r"algorithm=glob\(my_\*\) matches no option: .* --config-dir"):
+        for_hydra(["-m", "algorithm=glob(my_*)", f"hydra/sweeper={sweeper}"])
+
+
+@pytest.mark.parametrize(("override", "reason"), [("seed=range(0)", "has no values"), ("seed=glob(*)", "matches no")])
+def test_a_setting_without_values_is_refused(override, reason):
+    loader, sweep = load_command(["hydra.mode=MULTIRUN", override], RunMode.MULTIRUN)
+    with pytest.raises(UserError, match=re.escape(f"{override} {reason}")):
+        plan(sweep, loader, [override])
 
 
 def test_a_job_whose_file_asks_for_one_job_at_a_time_runs_alone():
