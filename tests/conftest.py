@@ -34,7 +34,6 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or hundreds of processes woul
 sys.dont_write_bytecode = False
 os.environ["TWINCLOCK_CALIBRATION"] = str(Path(__file__).parent / "support/calibration.yaml")  # of hardware=sim_here
 os.environ["OMP_WAIT_POLICY"] = "passive"  # idle threads of torch would spin on cores that other tests need
-os.environ["OPENBLAS_NUM_THREADS"] = "1"  # and so would numpy's
 for _name in ("FORCE_COLOR", "JPY_PARENT_PID"):  # a notebook sets them, and they change what is printed
     os.environ.pop(_name, None)
 caches.cache_yaml()

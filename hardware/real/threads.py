@@ -36,6 +36,7 @@ from harness.core.contract.observation import Observation
 from harness.core.measuring.measures import Measures, copied, so_far
 from harness.core.program.program import Program
 from harness.core.worker import Worker
+from harness.environment.blas_threads import use_blas_threads
 from harness.environment.system import pin
 from harness.errors import WorkerFailed
 from harness.kernels.base import Kernel, Model, SplitModel
@@ -56,10 +57,11 @@ def run_in_threads(crew: Crew, program: Program, progress: Callable[[int], None]
     token = GENERATORS_LOCK.set(run.generators_lock)  # this thread may evaluate before all workers have paused
     try:
         progress(0)
-        run.start()
-        while not run.over.wait(wait_s):
-            progress(run.counters.value("samples"))
-            wait_s = run.pauses.look()  # begins or ends a pause of the workers, if the monitor wants one
+        with use_blas_threads(crew.intra_op_threads):
+            run.start()
+            while not run.over.wait(wait_s):
+                progress(run.counters.value("samples"))
+                wait_s = run.pauses.look()  # begins or ends a pause of the workers, if the monitor wants one
         progress(run.counters.value("samples"))
     except KeyboardInterrupt as interrupt:
         run.failures.insert(0, interrupt)

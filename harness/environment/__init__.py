@@ -7,6 +7,7 @@ These utilities exist only here. `tests/package/test_one_of_each.py` searches th
                    what a user's script has started
     interrupts     lets Ctrl-C and SIGTERM end a command, also during its imports
     hash_seed      gives all processes the same order of a set
+    blas_threads   sets the threads of NumPy's and SciPy's BLAS
     json_lines     writes and reads JSON Lines
     seals          detects damaged files in caches
     patching       changes a library's module or class

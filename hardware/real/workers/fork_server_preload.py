@@ -8,6 +8,7 @@ from functools import partial
 
 from hardware.real.workers.early_server import import_late_modules
 from hardware.real.workers.fork_server import FOLDER_VARIABLE, SAFE_VARIABLE
+from harness.environment.blas_threads import set_blas_threads
 from harness.environment.ending import end_quickly
 from harness.environment.importing import import_without_collecting
 from harness.environment.system import is_linux
@@ -23,6 +24,7 @@ if is_linux():  # the imports are slow, so they come after the signals
     from hardware.real.workers.worker_process import import_optimizers
 
     import_optimizers()  # import once here, for all workers
+set_blas_threads(1)  # most workers and all jobs of a sweep have one core, and then need no change after the fork
 del os.environ[SAFE_VARIABLE]  # programs that workers start find modules as usual
 end_quickly()
 os.register_at_fork(before=partial(import_late_modules, os.environ[FOLDER_VARIABLE]))

@@ -32,6 +32,7 @@ from hardware.real.cores.rows_file import RowsFile
 from hardware.real.workers.crew import as_failure
 from hardware.real.workers.rank_place import RankPlace
 from harness.core.program.program import Program
+from harness.environment.blas_threads import set_blas_threads
 from harness.environment.child_signals import ignore_sigterm
 from harness.environment.parent import die_with_parent
 from harness.environment.processes import describe_exit, find_open_files
@@ -264,6 +265,7 @@ def _become_loader(parent: int, cpus: set[int]) -> None:
     gc.freeze()  # garbage collection would copy the worker's pages, and finalize the worker's objects
     torch.set_num_threads(1)  # OpenMP's threads do not survive a fork
     pin(cpus)
+    set_blas_threads(1)
     _reopen_files()
 
 

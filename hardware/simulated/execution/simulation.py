@@ -17,6 +17,7 @@ from hardware.simulated.network.protocol import Nccl
 from hardware.simulated.torch_backend import torch_world
 from hardware.simulated.watchdog.stuck_ranks import Watchdog
 from hardware.timeline import events_kept
+from harness.environment.blas_threads import use_blas_threads
 from harness.errors import TwinclockError
 
 
@@ -78,7 +79,11 @@ class Simulation:
         peers = self.machine.num_ranks if num_peers is None else num_peers
         lives = [partial(place.live, partial(body, place), peers) for place in self.places]
         watchdog = Watchdog(self.machine.engine, self.machine.pause, self.machine.monitor)
-        with torch_world.isolated(self._seed, self.machine.fake), watchdog.watching():
+        with (
+            use_blas_threads(self.machine.values.num_threads),
+            torch_world.isolated(self._seed, self.machine.fake),
+            watchdog.watching(),
+        ):
             self.run_lives(lives, look)
         if isinstance(self.failure, KeyboardInterrupt) and watchdog.finding:
             self.failure.add_note(watchdog.finding)
