@@ -13,6 +13,7 @@ import random
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from twinclock_imports.openmp_binding import drop_binding_variables
 from twinclock_imports.shared_names import claim
 
 if TYPE_CHECKING:  # for editors and type checkers
@@ -110,6 +111,8 @@ _NAMES = {
 _DEFINED_AS = {"PlotAxis": "Axis"}  # `Axis` here is an axis of the mesh of workers
 _MODULES = {name: module for module, names in _NAMES.items() for name in names}
 __all__ = sorted(_MODULES)
+
+drop_binding_variables()  # the script's next line may import torch
 
 
 def __getattr__(name: str) -> Any:

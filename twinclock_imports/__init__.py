@@ -4,10 +4,11 @@ The packages have common names, such as `algorithms`, so an installation keeps t
 `sys.path`. Python imports this module at every start (`twinclock.pth`), and asks its finder only for names that nothing
 else has. It must import nothing that Python has not loaded yet.
 
-    shared_names.py  lets a user's package and Twinclock's have the same name in one process
-    users_modules.py finds a user's modules with such names, and refuses those that cannot be imported
-    own_process.py   is the first import of the processes that Twinclock starts
-    stubs.py         writes the stubs in which type checkers and editors find the public names
+    shared_names.py   lets a user's package and Twinclock's have the same name in one process
+    users_modules.py  finds a user's modules with such names, and refuses those that cannot be imported
+    own_process.py    is the first import of the processes that Twinclock starts
+    openmp_binding.py drops the variables with which importing torch would bind the process to one core
+    stubs.py          writes the stubs in which type checkers and editors find the public names
 
 The command, `import twinclock` and Twinclock's own processes add the finder themselves, since `pip install --target`
 reads no `.pth` file. Pickles and `_target_`s name modules, so neither side's packages can be renamed at import. With a

@@ -16,6 +16,7 @@ from types import ModuleType
 from typing import Any
 
 from twinclock_imports import HOME, ROOT, LastFinder
+from twinclock_imports.openmp_binding import drop_binding_variables
 from twinclock_imports.users_modules import (
     NameClash,
     has_ours,
@@ -54,6 +55,7 @@ def claim(*packages: str) -> None:
 def share(package: str) -> None:
     """Serve Twinclock's modules, their old names and the user's modules under a package that has been imported."""
     _refuse_windows()
+    drop_binding_variables()  # every import of Twinclock's packages gets here before it gets to torch
     module = sys.modules[package]
     claimed.add(package)
     if _is_ours(module):

@@ -24,6 +24,7 @@ from harness.core.program.program import Program
 from harness.environment.system import UNPINNED, may_pin, require_linux
 from harness.errors import UserError
 from harness.rules import Count, Positive
+from twinclock_imports.openmp_binding import explain_hidden_cores
 
 
 @dataclass(frozen=True)
@@ -143,7 +144,8 @@ class LinkedHosts(Hardware):
         if workers <= cores:
             return ""
         noun = "cores" if cores > 1 else "core"
-        return f"{crowd(workers, num_servers)} share {cores} {noun}, so each computes more slowly"
+        sharing = f"{crowd(workers, num_servers)} share {cores} {noun}"
+        return f"{sharing}, so each computes more slowly{explain_hidden_cores()}"
 
     def _collect_facts(self) -> dict[str, Any]:
         crew = self._crew

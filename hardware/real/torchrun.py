@@ -26,6 +26,7 @@ from harness.core.program.program import Program
 from harness.environment.system import UNPINNED, may_pin
 from harness.errors import UserError, require
 from harness.rules import Count, Positive, optional
+from twinclock_imports.openmp_binding import explain_hidden_cores
 
 ON_CPUS = "set hardware.backend=gloo to train on CPUs"
 
@@ -279,7 +280,8 @@ class Torchrun(Hardware):
             if len(ranks) * self.intra_op_threads > len(cores):
                 host = self._cards[ranks[0]].host
                 shared = "1 core" if len(cores) == 1 else f"{len(cores)} cores"
-                return f"hardware=torchrun: {_format_ranks(len(ranks))} share {shared} on host {host}"
+                sharing = f"{_format_ranks(len(ranks))} share {shared} on host {host}"
+                return f"hardware=torchrun: {sharing}{explain_hidden_cores()}"
         return ""
 
     def _collect_facts(self) -> dict[str, Any]:
