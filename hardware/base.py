@@ -123,6 +123,7 @@ class KnownSettings:
         intra_op_threads: torch's threads in each real worker.
         tf32, cudnn_benchmark: torch's switches for GPUs.
         transport: how the workers on this machine's cores exchange tensors, or those of its twin.
+        memory_policy: how a real machine places shared pages on its NUMA nodes.
     """
 
     compute: Any = None
@@ -137,6 +138,7 @@ class KnownSettings:
     cudnn_benchmark: bool = False
     compute_from_rank: Mapping[int, Any] = field(default_factory=dict)
     transport: str = "gloo"
+    memory_policy: str | None = None
 
 
 @dataclass(frozen=True)
@@ -213,7 +215,7 @@ class Hardware(Component, ABC):
 
         Interleaving would put most pages of a single worker on other sockets, and so inflate every speedup over it.
         """
-        is_interleaved = getattr(self, "memory_policy", None) == "interleave"
+        is_interleaved = self.known_settings.memory_policy == "interleave"
         local: dict[str, Any] = {"memory_policy": "first_touch"}
         return replace(self, **local) if is_interleaved else self
 

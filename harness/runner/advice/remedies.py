@@ -152,7 +152,7 @@ def _stop_interleaving(setup: Setup) -> list[str]:
     """Return the override that gives a run the memory policy of its baseline; [] if it has that policy."""
     if setup.hardware.without_interleaving() == setup.hardware:
         return []
-    group = "hardware" if hasattr(setup.hardware, "memory_policy") else "hardware.memory"
+    group = "hardware" if setup.hardware.known_settings.memory_policy else "hardware.memory"
     return [f"{group}.memory_policy=first_touch"]
 
 
