@@ -37,6 +37,7 @@ from harness.core.measuring.measures import Measures, copied, so_far
 from harness.core.program.program import Program
 from harness.core.worker import Worker
 from harness.environment.blas_threads import use_blas_threads
+from harness.environment.importing import old_objects_at_rest
 from harness.environment.system import pin
 from harness.errors import WorkerFailed
 from harness.kernels.base import Kernel, Model, SplitModel
@@ -57,7 +58,7 @@ def run_in_threads(crew: Crew, program: Program, progress: Callable[[int], None]
     token = GENERATORS_LOCK.set(run.generators_lock)  # this thread may evaluate before all workers have paused
     try:
         progress(0)
-        with use_blas_threads(crew.intra_op_threads):
+        with old_objects_at_rest(), use_blas_threads(crew.intra_op_threads):
             run.start()
             while not run.over.wait(wait_s):
                 progress(run.counters.value("samples"))
