@@ -47,7 +47,6 @@ def world(size):
     """
     skip_without_linux("hardware=torchrun")
     distributed_c10d._world.group_count = 0  # a failed `init_process_group` has counted, and groups are named by it
-    gc.freeze()  # so that `close_store` searches only newer objects
     environment, context = by_hand(size, free_port()), start_fork_server([])
     own, before = find_world(environment), dict(os.environ)
     worlds = [replace(own, rank=rank, hosts_store=False) for rank in range(1, size)]
@@ -82,6 +81,7 @@ def world(size):
 def close_store():
     """Let go of the store that this process has opened: groups of torch hold on to it in circles."""
     store_of.cache_clear()
+    gc.unfreeze()  # a rank leaves the store frozen if the test has frozen anything before
     gc.collect()
 
 

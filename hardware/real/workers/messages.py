@@ -56,7 +56,8 @@ class Arrived:
     """The message that a worker has reached a barrier.
 
     Args:
-        place: the kind of barrier: "ready", "start", "shared", "filled", "meet", "kernel", "checkpoint" or "end".
+        place: the kind of barrier: "ready", "start", "shared", "filled", "meet", "kernel", "checkpoint", "delivered"
+            or "end".
         detail: a description that must be equal on every worker.
         length_bytes: the memory that the worker requests.
         num_ranks: the barrier is for the first `num_ranks` ranks; None for all ranks.

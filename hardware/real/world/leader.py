@@ -1,5 +1,6 @@
 """Leads a run on all ranks of a world from rank 0: collects their messages, and tells them how the run ended."""
 
+import math
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -12,7 +13,7 @@ import torch.distributed as dist
 
 from hardware.base import Execution
 from hardware.real.control.counters import processed
-from hardware.real.control.pauses import LOOK_S, Pauses
+from hardware.real.control.pauses import LOOK_S, WAIT_S, Pauses
 from hardware.real.timing.breakdown import shares_of
 from hardware.real.workers.conclusion import conclude
 from hardware.real.workers.crew import Crew, as_failure
@@ -21,6 +22,7 @@ from hardware.real.workers.rank_place import say_failed
 from hardware.real.world.card import Card, own_card
 from hardware.real.world.job import Job
 from hardware.real.world.member import BEAT_S, StoreLine, work
+from hardware.real.world.outbox import HELD, request_hand_over
 from hardware.real.world.snapshots import LeadingFlag, SnapshotReceiver
 from hardware.real.world.world import TORCHRUN, World
 from hardware.real.world.world_store import StoreCounters, WorldStore, store_of
@@ -34,6 +36,7 @@ from harness.environment.processes import has_ended
 from harness.errors import LostConnection, UserError, WorkerFailed
 
 SETTLE_S = 1.0  # seconds to wait after a first failure, which may be only the consequence of another failure
+SILENT_S = 5 * BEAT_S  # a pause does not wait for the snapshots of a rank whose heartbeat has stopped for this long
 FAREWELL_S = 3.0  # seconds that the other ranks get to learn how the run ended
 ARRIVAL_S = 60.0  # seconds to keep the store, which ends with this process, for ranks that have not reached it yet
 LOOPBACK_ONLY = "; for ranks on other hosts, set MASTER_ADDR to an address of this host that they reach"
@@ -97,7 +100,17 @@ class _Leader:
         self._line = StoreLine(
             store, 0, self._job, lambda snapshot: self._keep(0, spooled(snapshot, monitor.folder)), flag
         )
-        self._pauses = Pauses(flag, self._counters, monitor, program.workers(crew.num_workers), crew.timeout_s)
+        self._receiver = SnapshotReceiver(store, monitor.folder, self._keep, self._report_error, monitor.add_note)
+        self._hand_overs = 0  # how often the ranks were asked for their snapshots
+        self._pauses = Pauses(
+            flag,
+            self._counters,
+            monitor,
+            program.workers(crew.num_workers),
+            crew.timeout_s,
+            has_more=lambda: store.has(HELD),
+            hand_over=lambda: self._collect_snapshots(limit_s=crew.timeout_s / 2, silent_s=SILENT_S),
+        )
         self._program = program
         self._failures: list[Failed] = []
         self._timeout_s = crew.timeout_s
@@ -109,7 +122,6 @@ class _Leader:
         num_threads_before = torch.get_num_threads()  # training changes it
         wait_s = LOOK_S
         monitor = self._monitor
-        receiver = SnapshotReceiver(self._store, monitor.folder, self._keep, self._report_error, monitor.add_note)
         arguments = self._job, 0, self._line, self._store, lambda job: self._program  # rank 0 has its program already
         thread = threading.Thread(target=work, args=arguments, name="rank 0", daemon=True)
         try:
@@ -120,6 +132,7 @@ class _Leader:
                 monitor(processed(self._counters))  # shows the progress
                 wait_s = self._pauses.look()  # begins or ends a pause for an evaluation
                 self._watch_heartbeats()
+            self._collect_snapshots(limit_s=math.inf, silent_s=math.inf)
             self._wait_for_reports()
         except KeyboardInterrupt as interrupt:
             # torchrun also sends an interrupt after a rank's death; the death then takes precedence
@@ -128,13 +141,49 @@ class _Leader:
             self._failures.append(Failed(failure, float("-inf")))
         except dist.DistError as error:
             self._failures.append(Failed(WorkerFailed(f"the store of the world is gone: {error}"), float("inf")))
-        receiver.close(SETTLE_S if self._failures or thread.is_alive() else self._timeout_s)
+        if self._failures:
+            self._salvage_snapshots()
+        self._receiver.close(SETTLE_S if self._failures or thread.is_alive() else self._timeout_s)
         self._line.flag.close()
         torch.set_num_threads(num_threads_before)
         return self._build_execution()
 
     def _keep(self, rank: int, observation: Observation) -> None:
         self._observations[rank].append(self._monitor.keep(observation))
+
+    def _request_snapshots(self, limit_s: float) -> None:
+        """Ask all ranks for the snapshots and notes in their outboxes, and answer for rank 0."""
+        number = self._hand_overs
+        self._hand_overs += 1
+        request_hand_over(self._store, number, limit_s)
+        self._line.outbox.answer(number)
+
+    def _list_late_ranks(self) -> list[int]:
+        """Return the ranks whose answer to the latest request for snapshots has not arrived whole."""
+        return [rank for rank in range(self._num_ranks) if self._receiver.end_marks[rank] < self._hand_overs]
+
+    def _collect_snapshots(self, limit_s: float, silent_s: float) -> None:
+        """Fetch the snapshots of all ranks. A failure ends the wait.
+
+        Args:
+            limit_s: the time after which the ranks begin to send no further snapshot.
+            silent_s: the wait also ends if the heartbeat of a rank has stopped for this long. That rank is probably
+                dead, which the others notice only once they train again.
+        """
+        self._request_snapshots(limit_s)
+        while self._list_late_ranks() and not self._has_failed():
+            self._watch_heartbeats()
+            if any(self._watched_s > since_s + silent_s for _, since_s in self._beats.values()):
+                return
+            time.sleep(WAIT_S)
+
+    def _salvage_snapshots(self) -> None:
+        """After a failure, give the ranks that are still alive a moment to send their snapshots."""
+        settled_s = time.monotonic() + SETTLE_S
+        with suppress(dist.DistError):
+            self._request_snapshots(SETTLE_S)
+            while self._list_late_ranks() and time.monotonic() < settled_s:
+                time.sleep(WAIT_S)
 
     def _report_error(self, error: Exception) -> None:
         with suppress(dist.DistError):  # without a store the run has failed already

@@ -7,11 +7,11 @@ raises its own flag                  <- pause <n>
 lowers it                            <- pause <n> over, with its length and the new `Monitor.probes_from`
 
 A snapshot is a copy of a model for evaluation. All ranks number their snapshots and notes with one counter, and rank 0
-takes them in that order. A raised flag tells a rank to pause.
+takes them in that order. `outbox.py` decides when they are sent. A raised flag tells a rank to pause.
 """
 
 import threading
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import count
@@ -62,6 +62,11 @@ def send_note(store: WorldStore, note: Note) -> None:
     store.put(_claim_key(store), note)
 
 
+def send_end_mark(store: WorldStore, rank: int) -> None:
+    """Tell rank 0, in turn with the snapshots, that this rank has done its part of a hand-over."""
+    store.put(_claim_key(store), rank)
+
+
 def wait_for_snapshots(store: WorldStore) -> None:
     """Wait until rank 0 has all snapshots in flight, so that ranks that paused together continue together."""
     waited = 0  # the number of snapshots that rank 0 is known to have
@@ -77,6 +82,9 @@ class SnapshotReceiver:
         keep: is called with a rank and its snapshot.
         fail: is called with the error that has ended the thread.
         keep_note: is called with each note of a rank's bytes or measures.
+
+    Attributes:
+        end_marks: the number of hand-overs that have arrived whole, by rank.
     """
 
     def __init__(
@@ -92,6 +100,7 @@ class SnapshotReceiver:
         self._keep = keep
         self._fail = fail
         self._keep_note = keep_note
+        self.end_marks: Counter[int] = Counter()
         self._thread = threading.Thread(target=self._receive, name="snapshots", daemon=True)
         self._thread.start()
 
@@ -107,7 +116,9 @@ class SnapshotReceiver:
             for key in map("snapshot {}".format, count()):
                 if (message := self._store.take(key)) is None:  # `close` has sent this
                     return
-                if isinstance(message, Note):
+                if isinstance(message, int):
+                    self.end_marks[message] += 1
+                elif isinstance(message, Note):
                     self._keep_note(message)
                 else:
                     rank, packed, layouts = message

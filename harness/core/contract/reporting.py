@@ -21,6 +21,9 @@ class PlaceReporting(ABC):
     def publish(self) -> None:  # noqa: B027 - the simulator reads its ranks directly
         """Send the measures so far to the harness."""
 
+    def deliver_snapshots(self, num_ranks: int) -> None:  # noqa: B027 - on one host, snapshots outlive their rank
+        """Pass on the snapshots that would be lost with this rank. The first `num_ranks` ranks call this together."""
+
     def advance(self, samples: int) -> None:  # noqa: B027 - the progress bar is then less precise
         """Advance the progress bar; a later observation counts these samples."""
 

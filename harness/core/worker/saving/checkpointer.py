@@ -107,6 +107,9 @@ class Checkpointer:
             is_last: whether no interval follows.
             has_ended: whether the run has ended before its budget.
             is_at_last_step: whether the end of the budget may have changed the latest step.
+
+        Raises:
+            Stopped: on rank 0, after the checkpoint, if the run is asked to stop.
         """
         place = self._place
         begin_s = place.clock.now()
@@ -121,6 +124,10 @@ class Checkpointer:
         self._tracked.save(self._number, saved_epochs, self._wait_for_all)
         if place.rank == 0:
             self._commit(begin_s, samples, updates, is_last, follows_last_step=has_spent_budget and is_at_last_step)
+        # A resumed run cannot take the earlier snapshots again. They follow the commit, since they may take long.
+        place.deliver_snapshots(self._num_ranks)
+        if place.rank == 0 and not is_last and (self._folder.stop_file.exists() or place.add("stops", 0)):
+            raise Stopped
         self._wait_for_all()
         self._schedule(samples, epochs)
 
@@ -128,7 +135,7 @@ class Checkpointer:
         self._place.barrier(self._num_ranks)
 
     def _commit(self, begin_s: float, samples: int, updates: int, is_last: bool, follows_last_step: bool) -> None:
-        """On rank 0, make the written checkpoint the latest, and raise `Stopped` if the run is asked to stop."""
+        """On rank 0, make the written checkpoint the latest."""
         description = self._tracked.finish(self._number)
         now_s = self._place.clock.now()
         # Add this execution's times to those before it. What was neither loading nor saving counts as productive.
@@ -140,8 +147,6 @@ class Checkpointer:
         with self._tracked.uncharged():
             self._place.write_rows()
             self._folder.commit(Checkpoint(self._number, samples, updates, spent, **description), self._settings.keep)
-        if not is_last and (self._folder.stop_file.exists() or self._place.add("stops", 0)):
-            raise Stopped
         self._save_s += self._place.clock.now() - now_s
         self._place.measures[SAVE_S] = Conclusion(self._save_s)
 
