@@ -3,8 +3,11 @@
 A communicator has one stream, here a thread. A kernel holds it until all its messages have arrived, however small they
 are. Single messages use the communicator of their two ranks, batches and collectives that of the group. Tags are
 ignored. So what would hang over NCCL times out here. Waits block the host, which is stricter than CUDA.
+
+With torch 2.16 or later, or with PRETENDED_NCCL2=1, the stand-in is that of ProcessGroupNCCL2.
 """
 
+import os
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from functools import partialmethod
@@ -50,19 +53,26 @@ class PretendedNccl(dist.ProcessGroupGloo):
         self.streams = defaultdict(lambda: ThreadPoolExecutor(1))  # by peer; None for the group's
 
     def collective(self, name, *arguments):
-        _check(arguments)
+        self.check(arguments)
         if kernel := _last.get(self.streams[None]):
             kernel.wait()
         work = staging.collective(getattr(super(), name), *arguments)
         return work if arguments[-1].asyncOp else None
 
     def message(self, name, tensors, peer, tag):
-        _check(tensors)
+        self.check(tensors)
         message = getattr(super(), name), name == "recv", tensors, peer
         if _batch is None:
-            return Kernel(self.streams[peer], PAIR, [message])
+            return self.start_single(message, peer)
         assert None in self.streams, "all ranks must take part in the first call of a group"
         return _batch.append(message)
+
+    def start_single(self, message, peer):
+        return Kernel(self.streams[peer], PAIR, [message])
+
+    def check(self, arguments):
+        for tensor in filter(torch.is_tensor, tree_leaves(arguments)):
+            assert tensor.is_cuda and tensor.is_contiguous() and tensor.dtype != torch.int16, "NCCL refuses it"
 
     send, recv, recv_anysource = partialmethod(message, "send"), partialmethod(message, "recv"), None
 
@@ -71,9 +81,21 @@ for _name in COLLECTIVES:
     setattr(PretendedNccl, _name, partialmethod(PretendedNccl.collective, _name))
 
 
-def _check(arguments):
-    for tensor in filter(torch.is_tensor, tree_leaves(arguments)):
-        assert tensor.is_cuda and tensor.is_contiguous() and tensor.dtype != torch.int16, "NCCL takes no such tensor"
+class PretendedNccl2(PretendedNccl):
+    """Has one communicator, on one device. Torch's default device may be the wrong one, so here there is no default."""
+
+    def __init__(self, store, rank, size, options, device_id):
+        super().__init__(store, rank, size, options)
+        self.device = device_id
+
+    def start_single(self, message, peer):
+        assert self.size() == 2, "single messages to different peers would wait for each other"
+        return Kernel(self.streams[None], GROUP, [message])
+
+    def check(self, arguments):
+        super().check(arguments)
+        for tensor in filter(torch.is_tensor, tree_leaves(arguments)):
+            assert tensor.device == self.device, f"the backend is bound to {self.device}"
 
 
 def _start_coalescing(group, device):
@@ -93,5 +115,8 @@ def synchronize(device=None):
 
 
 def install():
-    dist.ProcessGroupNCCL = PretendedNccl
+    if torch.__version__ >= (2, 16) or os.environ.get("PRETENDED_NCCL2") == "1":
+        dist.ProcessGroupNCCL = dist.ProcessGroupNCCL2 = PretendedNccl2
+    else:
+        dist.ProcessGroupNCCL = PretendedNccl
     dist.ProcessGroup._start_coalescing, dist.ProcessGroup._end_coalescing = _start_coalescing, _end_coalescing

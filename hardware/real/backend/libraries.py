@@ -91,34 +91,71 @@ def request_early_connections() -> None:
 
 
 class Nccl(Library):
-    """NCCL on one GPU.
+    """NCCL on one GPU, with a communicator for the group and one for each pair that exchanges single messages.
 
-    The backend is not bound to the device (torch's `device_id`), since all single messages would then queue on one
-    stream.
+    Up to torch 2.15, `ProcessGroupNCCL` creates the pairs' communicators itself. It is not bound to the device (torch's
+    `device_id`), since all single messages would then queue on one stream.
+
+    From 2.16 on, it is `ProcessGroupNCCL2`, which has one communicator. Without a device it takes GPU `rank % devices`,
+    which is the wrong one on a partly used host. So it gets the device, and each pair gets a backend of its own.
+
+    `ProcessGroupNCCLLazy` would create such backends, but two ranks may wait for each other under different names: it
+    numbers a pair by its ranks in the group, with a counter that all groups of a process share (`nextPairAttempt` in
+    LazyBackend.hpp). The counters differ if only one of the two ranks was in such a pair of another group.
     """
 
     def __init__(self, options: Any, timeout: timedelta, device: torch.device) -> None:
         request_early_connections()
-        nccl_options = dist.ProcessGroupNCCL.Options()
-        nccl_options._timeout = timeout
-        nccl_options.group_name = options.group_id
-        nccl_options.global_ranks_in_group = list(options.global_ranks_in_group)
+        self._name = options.group_id
+        self._store = options.store
         self._rank = options.group_rank
         self._size = options.group_size
+        self._global_ranks = list(options.global_ranks_in_group or range(self._size))
+        self._timeout = timeout
         self._device = device
-        store = dist.PrefixStore("nccl", options.store)
-        super().__init__(dist.ProcessGroupNCCL(store, self._rank, self._size, nccl_options), "nccl", options)
+        self._is_nccl2 = dist.ProcessGroupNCCL is getattr(dist, "ProcessGroupNCCL2", None)
+        self._pairs: dict[int, Any] = {}  # the backends of pairs, by the peer's rank in the group
+        backend = self._create_backend(self._name, self._rank, self._size, options.global_ranks_in_group)
+        super().__init__(backend, "nccl", options)
+
+    def _create_backend(self, name: str, rank: int, size: int, global_ranks: Sequence[int]) -> Any:
+        """Create the backend of the group or of a pair. Its ranks find each other under `name` in the group's store."""
+        options: Any = dist.ProcessGroupNCCL.Options()
+        options._timeout = self._timeout
+        options.group_name = name
+        options.global_ranks_in_group = list(global_ranks)
+        store = dist.PrefixStore(f"nccl/{name}", self._store)
+        if self._is_nccl2:  # this constructor opens the communicator, and so waits for the other ranks
+            return dist.ProcessGroupNCCL(store, rank, size, options, self._device)
+        return dist.ProcessGroupNCCL(store, rank, size, options)
+
+    def _create_pair(self, peer: int) -> Any:
+        """Create the backend of this rank and a peer. The lower of the two is its rank 0."""
+        pair = sorted((self._rank, peer))
+        name = f"{self._name}/pair-{pair[0]}-{pair[1]}"
+        global_ranks = [self._global_ranks[rank] for rank in pair]
+        return self._create_backend(name, pair.index(self._rank), 2, global_ranks)
 
     def message(self, receives: bool, tensor: torch.Tensor, peer: int) -> dist.Work:
         """Start a send or a receive, with tag 0, on the communicator of the two ranks."""
-        return (self.backend.recv if receives else self.backend.send)([tensor], peer, 0)
+        if not self._is_nccl2:
+            return _start_message(self.backend, receives, tensor, peer)
+        if peer not in self._pairs:
+            self._pairs[peer] = self._create_pair(peer)
+        peer_in_pair = 1 if peer > self._rank else 0
+        return _start_message(self._pairs[peer], receives, tensor, peer_in_pair)
 
     def batch(self, messages: Iterable[Message]) -> dist.Work:
         """Start messages as one kernel on the group's communicator, so that no message waits for another."""
         self.group._start_coalescing(self._device)
         for message in messages:
-            self.message(*message)
+            _start_message(self.backend, *message)
         return self.group._end_coalescing(self._device)
+
+    def close_pairs(self) -> None:
+        """Shut down the backends of pairs. Each may wait for its peer, so all ranks go in the same order."""
+        for peer in sorted(self._pairs):
+            self._pairs.pop(peer).shutdown()
 
     def connect(self, peers: Sequence[int]) -> None:
         """Use each communicator and connection once. All ranks of the group call this.
@@ -145,3 +182,7 @@ class Nccl(Library):
             if is_neighbor:  # the lower rank sends first, and then the higher one
                 finish(self.message(receives=peer < self._rank, tensor=make_element(), peer=peer))
                 finish(self.message(receives=peer > self._rank, tensor=make_element(), peer=peer))
+
+
+def _start_message(backend: Any, receives: bool, tensor: torch.Tensor, peer: int) -> dist.Work:
+    return (backend.recv if receives else backend.send)([tensor], peer, 0)

@@ -126,6 +126,12 @@ class MeteredGroup(dist.ProcessGroup):
         """Return the name of the library."""
         return self._name
 
+    def shutdown(self) -> None:
+        """Close the group's connections. Torch knows only the registered backend, and not those of NCCL's pairs."""
+        if self.nccl is not None:
+            self.nccl.close_pairs()
+        super().shutdown()
+
     def allreduce(self, tensors: list[Tensor], opts: Any = None) -> dist.Work:
         """Reduce tensors, and leave the result on every rank."""
         return self._start_collective("allreduce", tensors, opts or dist.AllreduceOptions(), tensors)

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 import torch
-from commands import ROOT, module
+from commands import ROOT, command, module, python
 from composed import options, setup
 from own_models import ADAMW, EVERYTHING, assert_equal, by_pytorch, by_twinclock, problem_of
 from pretended_gpus import COUNT, pretend
@@ -88,6 +88,27 @@ def test_replicas_of_several_gpus_train_as_simulated_ones(composed, num_gpus):
         executed(f"{SMALL} algorithm={composed} hardware={each}") for each in ("gpus", "sim_ethernet")
     )
     torch.testing.assert_close(snapshots(on_gpus), snapshots(simulated), rtol=1e-10, atol=1e-10)
+
+
+@pytest.mark.slow(all_cases=True)
+@pytest.mark.parametrize(
+    "algorithm",
+    [
+        f"pipedream {DEEP} hardware.num_workers=3",
+        "gossip algorithm/inner=parallel_3d algorithm.inner.mesh.pipeline=2 hardware.num_workers=4",
+    ],
+    ids=["three stages", "several groups"],
+)
+def test_the_nccl_of_torch_2_16_gets_the_workers_gpu_and_a_communicator_for_each_pair(algorithm, tmp_path):
+    """The stand-in refuses a backend without a device, and single messages on the communicator of a larger group."""
+    words = f"{SMALL} algorithm={algorithm} baseline=none".replace("tracking=none", "tracking=files").split()
+    script, folder = ROOT / "tests/support/pretended_gpus.py", tmp_path / "gpus"
+    variables = {"PRETENDED_NCCL2": "1", "PYTHONPATH": f"{ROOT}:{ROOT / 'tests/support'}"}
+    done = python(script, *words, "hardware=gpus", f"hydra.run.dir={folder}", cwd=tmp_path, **variables)
+    assert done.returncode == 0, done.stderr
+    assert command(*words, "hardware=sim_ethernet", f"hydra.run.dir={tmp_path / 'twin'}").returncode == 0
+    on_gpus, simulated = (json.loads((tmp_path / name / "summary.json").read_text()) for name in ("gpus", "twin"))
+    assert on_gpus["train/loss"] == pytest.approx(simulated["train/loss"], rel=1e-10)
 
 
 @pytest.mark.slow
