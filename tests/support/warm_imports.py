@@ -9,6 +9,8 @@ from pathlib import Path
 
 from caches import compile_once, count_frozen_once
 
+from harness.environment.ending import freeze_until_exit
+
 gc.disable()
 compile_once()
 for name in ("harness.commands.run.start", "hardware.real.machine", "sklearn.datasets", "torch._dynamo"):
@@ -18,7 +20,7 @@ for package in ("algorithms", "harness/problems", "harness/problems/built_in", "
     for path in sorted((Path(__file__).parents[2] / package).glob("[a-z]*.py")):
         import_module(f"{package.replace('/', '.')}.{path.stem}")
 import_module("numba.core.registry").cpu_target.target_context.refresh()
-gc.freeze()  # so that no collection in a forked process touches, and so copies, these objects
+freeze_until_exit()  # so that no collection in a forked process touches, and so copies, these objects
 count_frozen_once()
 gc.set_threshold(20_000)
 gc.enable()

@@ -25,7 +25,8 @@ ARGUMENTS = {  # by their names; a function that needs another one must be refus
     **dict.fromkeys(("device", "device_index", "peer_device", "seed", "debug_mode", "res", "range_id", "code"), 0),
     **{"fraction": 1.0, "msg": "text", "obj": ones, "stream": torch.cuda.current_stream(), "metadata": "text"},
     **{"new_state": torch.cuda.get_rng_state(), "new_states": torch.cuda.get_rng_state_all(), "annotation": "text"},
-    **dict.fromkeys(("fwd", "bwd"), len),
+    **dict.fromkeys(("fwd", "bwd", "fn"), len),
+    **{"streams": [torch.cuda.Stream()], "inputs": [ones]},
 }
 
 
@@ -45,6 +46,7 @@ def call(function):
     except ValueError:
         parameters = []
     needed = [it for it in parameters if it.default is it.empty and it.kind <= it.POSITIONAL_OR_KEYWORD]
+    needed += [it for it in parameters if it.kind == it.VAR_POSITIONAL and it.name in ARGUMENTS]
     result = function(*(ARGUMENTS.get(each.name) for each in needed))
     if isinstance(result, AbstractContextManager):
         with result:

@@ -12,6 +12,7 @@ from triton.tools.tensor_descriptor import TensorDescriptor
 
 FLOATS = (torch.float32, torch.float16, torch.bfloat16)
 EIGHT_BITS = (torch.float8_e4m3fn, torch.float8_e5m2)
+IS_BEFORE_3_9 = triton.__version__.startswith(("3.7.", "3.8."))
 
 
 @triton.jit
@@ -93,7 +94,40 @@ def check_a_tuned_matmul_with_descriptors_in_all_dtypes():
         torch.testing.assert_close(out, left.float() @ right.float().T)
 
 
+def check_chained_comparisons_and_keyword_only_parameters():
+    """Triton's compiler has both since 3.9."""
+    default = 7
+
+    @triton.jit
+    def keep_between(x, *, OTHER: tl.constexpr = default):
+        at = tl.arange(0, 8)
+        tl.store(x + at, tl.where(2 <= tl.atomic_add(x + at, 1) < 5, at, OTHER))
+
+    keep_between[(1,)](x := torch.arange(8, device="cuda", dtype=torch.int32))
+    assert x.tolist() == [7, 7, 2, 3, 4, 7, 7, 7]
+
+
+def check_atomic_loads_stores_and_polls():
+    if IS_BEFORE_3_9:
+        return
+
+    @triton.jit
+    def pass_on(x, flag):
+        tl.atomic_poll(flag, 1)
+        if not tl.atomic_poll(flag, 2, timeout_ns=10**12):
+            tl.atomic_store(x + 1, tl.atomic_load(x) + 1)
+
+    x, flag = torch.ones(2, device="cuda"), torch.ones(1, device="cuda", dtype=torch.int32)
+    pass_on[(1,)](x, flag)
+    assert x.tolist() == [1, 2]
+    with raises(RuntimeError, match="a Triton program that waits for another is not supported"):
+        pass_on[(1,)](x, flag - 1)
+
+
 def check_block_pointers_advance_and_pad():
+    if not IS_BEFORE_3_9:  # triton has removed them
+        return
+
     @triton.jit
     def shift(x, out):
         block = tl.make_block_ptr(x, (6,), (1,), (0,), (4,), (0,)).advance((4,))

@@ -23,7 +23,7 @@ _REFUSED = {
     },
     "let torch allocate tensors in its usual way": {
         "cuda": "caching_allocator_alloc caching_allocator_delete CUDAPluggableAllocator change_current_allocator "
-        "MemPool use_mem_pool",
+        "LocalizedAllocator MemPool use_mem_pool",
     },
     "read torch.cuda.memory_stats() or memory_snapshot()": {
         "cuda": "host_memory_stats host_memory_stats_as_nested_dict reset_accumulated_host_memory_stats "

@@ -14,5 +14,5 @@ it. A grid with fewer programs than the GPU has multiprocessors computes more sl
 
 Registers, shared memory, `num_warps` and the pattern of addresses are not modelled, and `triton.autotune` takes the
 first configuration that is not pruned. With fake tensors, the sample of programs can err by a tenth if programs differ,
-as under a causal mask. The interpreter is that of Triton 3.7 or 3.8.
+as under a causal mask. The interpreter is that of Triton 3.7 to 3.9.
 """

@@ -27,6 +27,7 @@ ELEMENTWISE = "elementwise"  # the key of flops outside matmuls
 _RATES = {"fp64": "float64", "fp32": "float32", "fp16": "float16", "bf16": "bfloat16"}  # all others are float8
 _MOST_POLLS = 10_000  # a program that touches one address more often in a row is taken to wait for another program
 _INSTEAD = "use other operations of triton.language, or torch's operators"
+_refuse_waiting = refused("a Triton program that waits for another", "split the kernel into two launches")
 _stored_as = interpreter._get_np_dtype  # gives the NumPy dtype in memory; `_get_held_dtype` gives that for computing
 
 
@@ -166,9 +167,18 @@ class Builder(InterpreterBuilder):
     def create_atomic_cas(
         self, pointers: TensorHandle, expected: TensorHandle, value: TensorHandle, *arguments: object
     ) -> TensorHandle:
-        old = self.create_load(pointers, None, None, False)
+        old = self._load_all(pointers)
         self.create_masked_store(pointers, value, TensorHandle(_to_bits(old) == _to_bits(expected), tl.int1))
         return old
+
+    def create_atomic_poll(
+        self, pointers: TensorHandle, expected: TensorHandle, timeout_ns: object, *arguments: object
+    ) -> TensorHandle:
+        """Look once, since no other program runs meanwhile. Without a timeout, `timeout_ns` is not a handle."""
+        matches = self._load_all(pointers).data == expected.data
+        if not (matches.all() or isinstance(timeout_ns, TensorHandle)):
+            _refuse_waiting()
+        return TensorHandle(matches, tl.int1)
 
     def create_atomic_rmw(
         self, operation: Any, pointers: TensorHandle, value: TensorHandle, mask: TensorHandle, *arguments: object
@@ -182,6 +192,9 @@ class Builder(InterpreterBuilder):
         if operation != interpreter._ir.ATOMIC_OP.FADD:
             refused(f"an atomic operation on {name} other than tl.atomic_add", "use float32")()
         return self._add_atomically(pointers, value, mask.data.copy(), old)
+
+    def _load_all(self, pointers: TensorHandle) -> TensorHandle:
+        return self.create_masked_load(pointers, np.ones(pointers.data.shape, bool), None)
 
     def _add_atomically(
         self, pointers: TensorHandle, value: TensorHandle, pending: np.ndarray, old: TensorHandle
@@ -210,7 +223,7 @@ class Builder(InterpreterBuilder):
         self._num_polls = self._num_polls + 1 if access and access == self._polled else 0
         self._polled = access
         if self._num_polls > _MOST_POLLS:
-            refused("a Triton program that waits for another", "split the kernel into two launches")()
+            _refuse_waiting()
         size = _stored_as(pointers.get_element_ty()).itemsize
         active = np.broadcast_to(active, pointers.data.shape).astype(bool)
         return self.traffic.touch(pointers.data, active, size, writes)

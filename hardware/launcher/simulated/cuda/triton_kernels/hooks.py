@@ -13,7 +13,7 @@ from hardware.launcher.simulated.timing.notes import note
 from harness.environment.after_import import after_import
 from harness.environment.patching import patch
 
-_VERSIONS = ("3.7", "3.8")  # the versions of triton whose interpreters were tried
+_VERSIONS = ("3.7", "3.8", "3.9")  # the versions of triton whose interpreters were tried
 _SHARED_KIB = {(7, 0): 96, (7, 5): 64, (8, 0): 163, (9, 0): 227, (10, 0): 227}  # a block's, by capability; others: 99
 _CLEARED_BYTES = 2**28  # what `do_bench` writes before each call, to clear the cache
 

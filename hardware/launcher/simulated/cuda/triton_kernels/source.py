@@ -1,7 +1,7 @@
 """Rewrite a Triton function so that Python runs it as Triton's compiler reads it.
 
-The compiler makes tensors of assigned numbers and of loop variables, and applies `and`, `or`, `not`, `min` and `max`
-to each element. Triton's own interpreter does only the first.
+The compiler makes tensors of assigned numbers and of loop variables, and applies `and`, `or`, `not`, `min`, `max` and
+chained comparisons to each element. Triton's own interpreter does only some of this.
 """
 
 import ast
@@ -9,6 +9,7 @@ import inspect
 import textwrap
 from collections.abc import Callable, Iterator
 from functools import cache, partial, reduce
+from itertools import pairwise
 from types import FunctionType
 from typing import Any
 
@@ -22,7 +23,7 @@ from harness.environment.patching import patch
 
 def patch_language() -> None:
     """Let the functions of `triton.language` compute with the interpreter, permanently."""
-    if pointer := getattr(tl.core, "_block_ptr", None):  # since triton 3.8, whose interpreter omits its `advance`
+    if pointer := getattr(tl.core, "_block_ptr", None):  # only in triton 3.8, whose interpreter omits its `advance`
         advance = pointer.advance  # like each builtin, it computes with whatever it gets as `_semantic`
         patch(pointer, "advance", lambda block, offsets, _semantic=None: advance(block, offsets, _semantic=semantic))
     # `_patch_lang` patches the modules that it finds among a function's globals, so we pass a dummy function.
@@ -56,7 +57,8 @@ def rewritten(function: FunctionType) -> Callable[..., Any]:
     definition.decorator_list = []
     definition.returns = None
     definition.args.defaults = []  # their values are copied below
-    for argument in definition.args.args:
+    definition.args.kw_defaults = [None] * len(definition.args.kwonlyargs)
+    for argument in definition.args.args + definition.args.kwonlyargs:
         argument.annotation = None
     tree = ast.increment_lineno(ast.fix_missing_locations(_Rewriter().visit(tree)), first_line - 1)
     visible_names = function.__globals__ | dict(inspect.getclosurevars(function).nonlocals)
@@ -64,11 +66,17 @@ def rewritten(function: FunctionType) -> Callable[..., Any]:
     defined: dict[str, Any] = {}
     exec(compile(tree, function.__code__.co_filename, "exec"), names, defined)
     defined[definition.name].__defaults__ = function.__defaults__
+    defined[definition.name].__kwdefaults__ = function.__kwdefaults__
     return defined[definition.name]
 
 
 def _make_helper_call(name: str, *arguments: ast.expr) -> ast.Call:
     return ast.Call(ast.Name(f"_twinclock_{name}", ast.Load()), list(arguments), [])  # `_BUILTINS` defines the name
+
+
+def _make_lambda(names: list[str], body: ast.expr) -> ast.Lambda:
+    parameters = [ast.arg(name) for name in names]
+    return ast.Lambda(ast.arguments(posonlyargs=[], args=parameters, kwonlyargs=[], kw_defaults=[], defaults=[]), body)
 
 
 class _Rewriter(ast.NodeTransformer):
@@ -77,9 +85,20 @@ class _Rewriter(ast.NodeTransformer):
         return node
 
     def visit_BoolOp(self, node: ast.BoolOp) -> ast.AST:
-        no_arguments = ast.arguments(posonlyargs=[], args=[], kwonlyargs=[], kw_defaults=[], defaults=[])
-        lazy_operands = [ast.Lambda(no_arguments, self.visit(operand)) for operand in node.values]  # `lambda: operand`
+        lazy_operands = [_make_lambda([], self.visit(operand)) for operand in node.values]
         return _make_helper_call("logical", ast.Constant(isinstance(node.op, ast.Or)), *lazy_operands)
+
+    def visit_Compare(self, node: ast.Compare) -> ast.AST:
+        """Turn `a < b < c` into `(lambda x, y, z: x < y and y < z)(a, b, c)`, which evaluates `b` only once."""
+        if len(node.ops) == 1:
+            return self.generic_visit(node)
+        operands = [self.visit(operand) for operand in (node.left, *node.comparators)]
+        names = [f"operand_{index}" for index in range(len(operands))]
+        comparisons: list[ast.expr] = []
+        for operator, (left, right) in zip(node.ops, pairwise(names), strict=True):
+            comparisons.append(ast.Compare(ast.Name(left, ast.Load()), [operator], [ast.Name(right, ast.Load())]))
+        conjunction = self.visit(ast.BoolOp(ast.And(), comparisons))
+        return ast.Call(_make_lambda(names, conjunction), operands, [])
 
     def visit_UnaryOp(self, node: ast.UnaryOp) -> ast.AST:
         if isinstance(node.op, ast.Not):
