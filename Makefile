@@ -6,7 +6,7 @@ ARGS ?= experiment=mnist1d algorithm=hogwild hardware=numa2
 # The build of torch in a new .venv: auto for the one that fits the NVIDIA driver and the GPUs, cpu, cuda, or cu126 etc.
 TORCH = auto
 # The second torch of `make test-slow`.
-OTHER_TORCH := 2.14.1
+OTHER_TORCH := 2.16.0
 PIP := .venv/bin/python -m pip --disable-pip-version-check
 # CI installs with uv, which is several times as quick. Users get pip, whose settings may name their mirror.
 INSTALLER = pip

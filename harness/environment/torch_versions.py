@@ -2,7 +2,7 @@
 
 from importlib.metadata import version
 
-TRIED = ("2.13", "2.14", "2.15")
+TRIED = ("2.13", "2.14", "2.15", "2.16")
 REMEDY = f"run `pip install 'torch=={TRIED[-1]}.*'`"
 
 
