@@ -104,10 +104,9 @@ class Federated(WithClients):
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         super().preflight(problem, num_workers, epochs)
-        rule = "must be false unless algorithm/optimizer=sgd, its groups set only weight_decay, and no momentum cycles"
-        require(
-            not self.control_variates or _steps_along_gradient(self.optimizer), "algorithm.control_variates", rule, True
-        )
+        rule = "must be false unless algorithm/optimizer=sgd, with no momentum, and only weight_decay in its groups"
+        is_exact = _steps_along_gradient(self.optimizer)
+        require(is_exact or not self.control_variates, "algorithm.control_variates", rule, True)
         rule = "must be false unless algorithm/combining=mean, since the control variate is a mean over all clients"
         require(self.combining.is_mean or not self.control_variates, "algorithm.control_variates", rule, True)
         notes = self.combining.check(self.sampled) if self.sampled > 1 else []

@@ -114,7 +114,7 @@ class Lecture:
             if status == INTERRUPTED:
                 return status
             if status:
-                print(f"\n{name}: this sweep has failed, so the lecture has only its runs that finished", flush=True)
+                print(f"\n{name}: this sweep has failed, so the lecture lacks some or all of its runs", flush=True)
             statuses.append(status)
         return statuses[0] if all(statuses) else 0
 
@@ -153,7 +153,8 @@ class Lecture:
         if not local_policies:
             return _run_sweep(folder, arguments)
         status = _run_sweep(folder / "one_worker", [*_replace_values(arguments, NUM_WORKERS, ["1"]), *local_policies])
-        if status == INTERRUPTED:
+        was_refused = status != 0 and not (folder / "one_worker").exists()
+        if status == INTERRUPTED or was_refused:
             return status
         return _run_sweep(folder / "more_workers", _replace_values(arguments, NUM_WORKERS, larger_counts)) or status
 

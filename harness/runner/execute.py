@@ -40,6 +40,7 @@ def execute_run(
         execute: takes the place of `Hardware.execute`.
     """
     free_earlier_runs()
+    setup.problem._renew_users_objects()
     home = curves.folder if setup.settings.weights.save else None  # the folder for the final model
     program = make_program(setup, probes=setup.algorithm.compared_with != "nothing")
     if home is not None and program.evaluates_on_workers:

@@ -80,9 +80,7 @@ def expand_values(override: Override) -> list[str]:
     if is_glob:
         fix = "change the pattern, or name the folder of your own options with --config-dir"
         raise UserError(f"{override.input_line} matches no option: {fix}")
-    raise UserError(
-        f"{override.input_line} has no values: give it at least one, and mind that a range excludes its end"
-    )
+    raise UserError(f"{override.input_line} has no values: give it at least one (a range excludes its end)")
 
 
 def _list_sweep_values(override: Override) -> list[str]:

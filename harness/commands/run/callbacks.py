@@ -93,7 +93,9 @@ class Report(Callback):
         passed = {"directory": directory, "varies": f"[{','.join(varies)}]", "width": report.width}
         passed["command_id"] = report.command_id
         overrides.hydra += [f"++hydra.callbacks.report.{key}={value}" for key, value in passed.items()]  # for each job
-        if config.hydra.launcher._target_.endswith(".BasicLauncher"):  # a swept preset may name joblib, in vain
+        if config.hydra.launcher._target_.endswith(
+            ".BasicLauncher"
+        ):  # a swept preset may name joblib, which has no effect
             overrides.hydra.append(f"hydra.launcher._target_={config.hydra.launcher._target_}")
         # Under another sweeper, such as Optuna's, swap in our launcher, since Hydra's does not record Slurm's job ids.
         if is_slurm(config.hydra) and not config.hydra.sweeper._target_.endswith(".TwinclockSweeper"):

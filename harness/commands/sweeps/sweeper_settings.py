@@ -79,11 +79,14 @@ def _find_ignored_setting(arguments: Sequence[str], in_effect: Mapping[str, Any]
 
 
 def _list_harmless_prefixes(wanted: Mapping[str, Any], in_effect: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the beginnings of the keys that a job may set in vain, since the sweep gives the same results anyway."""
+    """Return the beginnings of the keys that a job may set without effect, since the results are the same anyway."""
     prefixes = []
-    # Both launchers use only this machine, and under the basic one nothing runs beside a timed job.
-    if wanted[_LAUNCHER].endswith(".JoblibLauncher") and in_effect[_LAUNCHER].endswith(".BasicLauncher"):
-        prefixes.append("hydra.launcher.")
+    if wanted[_LAUNCHER].endswith(".JoblibLauncher"):
+        # The basic launcher uses only this machine too, and runs nothing beside a timed job.
+        is_basic = in_effect[_LAUNCHER].endswith(".BasicLauncher")
+        is_parallel_anyway = in_effect[_LAUNCHER] == wanted[_LAUNCHER] and wanted["hydra.launcher.n_jobs"] != 1
+        if is_basic or is_parallel_anyway:
+            prefixes.append("hydra.launcher.")
     # Both sweepers run every combination of values.
     if wanted[_SWEEPER].endswith(".BasicSweeper") and in_effect[_SWEEPER].endswith(".TwinclockSweeper"):
         prefixes += [_SWEEPER, "hydra.sweeper.max_batch_size"]

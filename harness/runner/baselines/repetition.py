@@ -107,7 +107,8 @@ class Span:
         milestones = sorted({point for point in (max(stride, end - stride), end, budget) if point <= budget})
         program = replace(program, budget_samples=budget, milestones=milestones, evaluates_on_workers=False)
         program = replace(program, ending=None, round_limit=None)  # only `budget` ends the repetition
-        program.problem._renew_users_objects()
+        if setup.machine.joins_world:  # rank 0 trains in this process, and other workers build their own objects
+            setup.problem._renew_users_objects()
         execution = setup.machine.execute(program, _TimesOnly(lambda samples: update(min(samples, end))))
         if execution.failure is not None:
             raise execution.failure

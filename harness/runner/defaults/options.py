@@ -34,11 +34,14 @@ def drop_foreign_test_file_(defaults: Defaults, setup: Setup) -> Setup:
         return replace_setting_(defaults, setup, TEST_PATH, None, f"{test_path} belongs to another training file")
     if defaults.config.problem.get("download") or locate(test_path).is_file():
         return setup
+    for neighbor in sorted(locate(str(file)).parent.glob(f"{test_path}*")):
+        if _is_saved_name(neighbor.name, test_path):
+            return replace_setting_(defaults, setup, TEST_PATH, str(neighbor), "it lies beside the training file")
     return replace_setting_(defaults, setup, TEST_PATH, None, f"{test_path} was not found")
 
 
 def _is_saved_name(name: str, published_name: str) -> bool:
-    """Return whether a file has a name under which people save a published training file."""
+    """Return whether a file has a name under which people save a published file."""
     addition = "|".join([*_ADDITIONS, *map(re.escape, SUFFIXES)])
     return re.fullmatch(f"{re.escape(published_name)}({addition})*", name, re.IGNORECASE) is not None
 

@@ -57,7 +57,6 @@ class Attempts:
         with self._save_on_sigterm(live):
             while True:
                 self.attempt = restore_counts(self.attempt, program, self._setup.machine.workers_offered)
-                program.problem._renew_users_objects()
                 live.begin(self.attempt)
                 program = replace(program, attempt=self.attempt, knows_initial_metrics=live.knows_initial_metrics)
                 execution = (execute or self._setup.machine.execute)(program, live)

@@ -277,7 +277,7 @@ def _repeat_samples(samples: Any, distinct: list[int], indices: list[int]) -> An
     if not _is_list_of_samples(samples, len(distinct)):
         if not _has_rows(samples, len(distinct)):
             raise TypeError("the batch repeats a sample, so __getitems__ must return a list, or arrays with a row each")
-        return tree_map(lambda rows: rows[positions], samples)
+        return tree_map(lambda rows: _select_rows(rows, positions), samples, is_leaf=_is_list_of_texts)
     repeated = []
     used = set()
     for position in positions:  # a sample's second use gets a copy, since `collate_fn` may change samples in place
@@ -291,8 +291,20 @@ def _is_list_of_samples(value: Any, num_samples: int) -> bool:
 
 
 def _has_rows(batch: Any, num_samples: int) -> bool:
-    """Return whether a value consists of tensors and arrays that have one row for each sample."""
-    return all(getattr(leaf, "shape", ())[:1] == (num_samples,) for leaf in tree_leaves(batch))
+    """Return whether a value consists of tensors, arrays and lists of texts that have one row for each sample."""
+    for leaf in tree_leaves(batch, is_leaf=_is_list_of_texts):
+        shape = (len(leaf),) if _is_list_of_texts(leaf) else getattr(leaf, "shape", ())
+        if shape[:1] != (num_samples,):
+            return False
+    return True
+
+
+def _is_list_of_texts(value: Any) -> bool:
+    return isinstance(value, list) and all(isinstance(item, str | bytes) for item in value)
+
+
+def _select_rows(rows: Any, positions: list[int]) -> Any:
+    return [rows[position] for position in positions] if isinstance(rows, list) else rows[positions]
 
 
 def _copy_samples(samples: list[Any]) -> list[Any]:

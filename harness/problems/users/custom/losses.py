@@ -58,7 +58,7 @@ class Losses:
         return None if self._is_shared else RankLoss(self._build_copy(), self._setting, self._device)
 
     def renew(self) -> None:
-        """Replace the copies that outlast a training. A closure or a bound argument can hold state that is not seen."""
+        """Replace the copies that outlast a training. We cannot detect state in a closure or a bound argument."""
         if self._is_shared:
             self.first = self._build_copy()
         elif self._evaluated is not None:

@@ -190,6 +190,7 @@ class Supervised(Layered):
     def _renew_users_objects(self) -> None:
         if self.is_fake:
             return
+        self._made.pop("metrics", None)
         with unwatched():
             for key, made in list(self._made.items()):
                 if isinstance(made, Losses):
@@ -217,7 +218,7 @@ class Supervised(Layered):
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the loss of a fixed random subset of each dataset, the test accuracy, and the user's metrics."""
-        metrics = self._build_metrics()
+        metrics = self._get_metrics()
         train = evaluate_set(self, model, "dataset", {} if self.test_dataset else metrics)
         test = evaluate_set(self, model, "test_dataset", metrics) if self.test_dataset else {}
         if test or "accuracy" not in metrics:  # the training set reports an accuracy only as a user's metric
@@ -254,7 +255,7 @@ class Supervised(Layered):
 
     @override
     def notices(self) -> list[str]:
-        self._build_metrics()  # build the metrics now, so that a mistake is reported before the run
+        self._get_metrics()  # build the metrics now, so that a mistake is reported before the run
         notes = list_test_set_notes(self)
         if self.loss_terms.grows_with_samples:
             notes.append(
@@ -391,10 +392,12 @@ class Supervised(Layered):
             self._made[device] = Losses(self.loss_, self.dtype, device, self.seed, self.is_fake)
         return self._made[device]
 
-    def _build_metrics(self) -> dict[str, Any]:
-        """Return new metrics for one evaluation. Their random numbers are equal each time, and affect nothing else."""
-        with forked_generators(self.seed):
-            return build_metrics(self.metrics)
+    def _get_metrics(self) -> dict[str, Any]:
+        """Return the metrics of the current training, which may remember its earlier evaluations."""
+        if "metrics" not in self._made:
+            with forked_generators(self.seed):  # building them during a training must not change its random numbers
+                self._made["metrics"] = build_metrics(self.metrics)
+        return self._made["metrics"]
 
     @cached_property
     def _caster(self) -> Caster:
@@ -402,7 +405,7 @@ class Supervised(Layered):
 
     @cached_property
     def _made(self) -> _PerProcess:
-        """This process's objects: `Batches` by dataset name, `Losses` by device, and "structure"."""
+        """This process's objects: `Batches` by dataset name, `Losses` by device, "metrics" and "structure"."""
         return _PerProcess()
 
     @property

@@ -26,6 +26,7 @@ FILES = {
     "experiment/joblib": "defaults: [override /algorithm: ddp, override /hydra/launcher: joblib]",
     "experiment/in_turn": "defaults: [override /algorithm: sgd, override /hydra/launcher: joblib]\n"
     "hydra: {launcher: {n_jobs: 1}}",
+    "experiment/two_jobs": "defaults: [override /hydra/launcher: joblib]\nhydra: {launcher: {n_jobs: 2}}",
     "experiment/grid": "defaults: [override /hydra/sweeper: basic]",
     "experiment/long": "hydra: {launcher: {timeout_min: 600}}",
     "sweep/studies": "hydra.sweeper.params: {experiment: 'seeds,plain'}",
@@ -88,6 +89,7 @@ def test_a_sweep_that_would_ignore_its_files_is_refused_with_commands_that_are_n
         "experiment=long,plain hydra/launcher=submitit_slurm hydra.launcher.timeout_min=5",
         "experiment=plain,unknown",
         "experiment=joblib,in_turn,plain",
+        "experiment=joblib,two_jobs hydra/launcher=joblib",
         "experiment=grid,plain",
     ],
 )

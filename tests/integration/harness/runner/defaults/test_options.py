@@ -48,6 +48,16 @@ def test_the_presets_file_keeps_its_test_file_under_the_names_that_people_give_i
     assert setup.problem.num_samples == (20 if name in SAVED else 18)
 
 
+@pytest.mark.parametrize(("path", "test_path"), [("a9a.txt", "a9a.t.txt"), ("data/a9a.txt", "data/a9a.t")])
+def test_the_test_file_may_be_saved_beside_the_training_file(path, test_path, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "data").mkdir()
+    for name in (path, test_path):
+        (tmp_path / name).write_text(ROWS)
+    setup = unchecked("problem=a9a", "algorithm=sgd", "hardware=sim_numa2", f"problem.path={path}")
+    assert (tmp_path / setup.problem.test_path).samefile(test_path) and setup.problem.num_samples == 20
+
+
 def test_a_saved_file_without_its_test_file_holds_rows_out(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "a9a.txt").write_text(ROWS)

@@ -49,6 +49,17 @@ class RefusingBatches(Refusing):
         return default_collate(super().__getitems__(indices))
 
 
+class RefusingNamedBatches(RefusingBatches):
+    def __getitems__(self, indices: list[int]) -> Any:
+        features, labels = super().__getitems__(indices)
+        return {"features": features, "labels": labels, "names": [str(index) for index in indices]}
+
+
+def drop_names(batch: Any) -> Any:
+    assert batch["labels"].tolist() == [LABELS[int(name)] for name in batch["names"]]
+    return batch["features"], batch["labels"]
+
+
 def keep_batch(batch: Any) -> Any:
     return batch
 
@@ -76,8 +87,11 @@ def test_each_index_is_read_once_and_the_weights_stay(collate_fn: str | None) ->
     assert torch.equal(train("Exiting", collate_fn=collate_fn), train("OneByOne", collate_fn=collate_fn))
 
 
-def test_a_dataset_may_return_finished_batches() -> None:
-    assert torch.equal(train("RefusingBatches", collate_fn="keep_batch"), train("OneByOne"))
+@pytest.mark.parametrize(
+    ("dataset", "collate_fn"), [("RefusingBatches", "keep_batch"), ("RefusingNamedBatches", "drop_names")]
+)
+def test_a_dataset_may_return_finished_batches(dataset: str, collate_fn: str) -> None:
+    assert torch.equal(train(dataset, collate_fn=collate_fn), train("OneByOne"))
 
 
 def test_each_use_of_a_sample_is_augmented_unless_the_dataset_refuses_that() -> None:
