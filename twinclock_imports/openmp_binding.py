@@ -22,7 +22,9 @@ def drop_binding_variables() -> None:
         os.environ[_BOUND_BY] = " ".join(f"{name}={value}" for name, value in dropped.items())
 
 
-def explain_hidden_cores() -> str:
-    """Return the end of a note about too few cores, which names the variables that may hide some; otherwise ""."""
+def note_hidden_cores() -> list[str]:
+    """Return a note that names the variables, if torch was imported before they could be dropped."""
     settings = os.environ.get(_BOUND_BY)
-    return f"; torch was imported with {settings}, which can hide cores and should be unset" if settings else ""
+    if not settings:
+        return []
+    return [f"torch was imported with {settings}, which can hide all cores but one: start the command without that"]

@@ -24,7 +24,7 @@ from harness.core.program.program import Program
 from harness.environment.system import UNPINNED, may_pin, require_linux
 from harness.errors import UserError
 from harness.rules import Count, Positive
-from twinclock_imports.openmp_binding import explain_hidden_cores
+from twinclock_imports.openmp_binding import note_hidden_cores
 
 
 @dataclass(frozen=True)
@@ -90,7 +90,7 @@ class LinkedHosts(Hardware):
         check_stragglers(self.stragglers, self.workers_offered)
         sharing = self._describe_oversubscription(num_servers)
         unpinned = UNPINNED if self.pinning and not may_pin() else ""
-        return [notice for notice in (sharing, unpinned) if notice]
+        return [notice for notice in (sharing, unpinned) if notice] + note_hidden_cores()
 
     @override
     def move_servers(self, servers: range, have_own_hosts: bool) -> Hardware:
@@ -144,8 +144,7 @@ class LinkedHosts(Hardware):
         if workers <= cores:
             return ""
         noun = "cores" if cores > 1 else "core"
-        sharing = f"{crowd(workers, num_servers)} share {cores} {noun}"
-        return f"{sharing}, so each computes more slowly{explain_hidden_cores()}"
+        return f"{crowd(workers, num_servers)} share {cores} {noun}, so each computes more slowly"
 
     def _collect_facts(self) -> dict[str, Any]:
         crew = self._crew

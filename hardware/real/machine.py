@@ -21,7 +21,7 @@ from harness.environment.limits import cpu_quota
 from harness.environment.system import OFF_LINUX, UNPINNED, is_linux, may_pin
 from harness.errors import UserError, require
 from harness.rules import Count, Positive, optional
-from twinclock_imports.openmp_binding import explain_hidden_cores
+from twinclock_imports.openmp_binding import note_hidden_cores
 
 
 @dataclass(frozen=True)
@@ -138,7 +138,7 @@ class RealMachine(Hardware):
         notices = self._refuse_if_strict([notice for notice in possible if notice])
         if self.memory_policy != "first_touch":
             notices += self.check_placement(f"hardware.memory_policy={self.memory_policy}")
-        return notices + self._note_slow_cores()
+        return notices + self._note_slow_cores() + note_hidden_cores()
 
     def count_sockets(self) -> int:
         """Return the number of sockets that have workers; 1 if the workers are not pinned."""
@@ -227,8 +227,7 @@ class RealMachine(Hardware):
         opening = f"hardware.num_nodes={sockets}: this machine has {_format_count(len(self._numa_nodes), 'NUMA node')}"
         if cores >= self.topology.num_sockets:
             return f"{opening}; its {cores} cores are split into {sockets} virtual sockets"
-        sharing = f"{_format_count(cores, 'core')}, which {sockets} virtual sockets share"
-        return f"{opening} and {sharing}{explain_hidden_cores()}"
+        return f"{opening} and {_format_count(cores, 'core')}, which {sockets} virtual sockets share"
 
     def _note_slow_cores(self) -> list[str]:
         """Return a notice about fast and slow cores, unless all cores are alike or the run leaves fast ones unused."""
@@ -267,7 +266,7 @@ class RealMachine(Hardware):
         noun = "hardware thread" if self.pin_policy == "siblings" else "core"
         quota = f"a quota of {self._quota:.3g} CPU" + ("s" if self._quota != 1 else "")
         capacity = _format_count(num_cpus, noun) if num_cpus <= self._quota else quota
-        return f"{crowd(workers, num_servers)}{with_threads} share {capacity}{explain_hidden_cores()}"
+        return f"{crowd(workers, num_servers)}{with_threads} share {capacity}"
 
     def _collect_facts(self) -> dict[str, Any]:
         """Describe the machine and where its workers run, for the run's record."""

@@ -26,7 +26,7 @@ from harness.core.program.program import Program
 from harness.environment.system import UNPINNED, may_pin
 from harness.errors import UserError, require
 from harness.rules import Count, Positive, optional
-from twinclock_imports.openmp_binding import explain_hidden_cores
+from twinclock_imports.openmp_binding import note_hidden_cores
 
 ON_CPUS = "set hardware.backend=gloo to train on CPUs"
 
@@ -152,7 +152,7 @@ class Torchrun(Hardware):
         if sets_gpu_option:
             fix = "set hardware.backend=nccl"
             notices.append(f"hardware.tf32 and hardware.cudnn_benchmark have no effect on CPUs: {fix}")
-        return notices + self._note_shared_memory()
+        return notices + self._note_shared_memory() + note_hidden_cores()
 
     @override
     def move_servers(self, servers: range, have_own_hosts: bool) -> Hardware:
@@ -280,8 +280,7 @@ class Torchrun(Hardware):
             if len(ranks) * self.intra_op_threads > len(cores):
                 host = self._cards[ranks[0]].host
                 shared = "1 core" if len(cores) == 1 else f"{len(cores)} cores"
-                sharing = f"{_format_ranks(len(ranks))} share {shared} on host {host}"
-                return f"hardware=torchrun: {sharing}{explain_hidden_cores()}"
+                return f"hardware=torchrun: {_format_ranks(len(ranks))} share {shared} on host {host}"
         return ""
 
     def _collect_facts(self) -> dict[str, Any]:

@@ -55,9 +55,8 @@ def test_the_ranks_of_a_real_launch_have_their_own_cores_and_no_binding(tmp_path
 @pytest.mark.slow(all_cases=True)
 @pytest.mark.parametrize(("imports", "is_bound"), [("twinclock, torch", False), ("torch, twinclock", True)])
 def test_the_note_names_the_variables_only_if_torch_was_imported_first(tmp_path, imports, is_bound):
-    hardware = ("hardware=cpu", "hardware.num_workers=2")
-    output = run_python(tmp_path, "-c", f"import {imports}; twinclock.run(*{RUN + hardware})")
-    assert ("share 1 core" in output) == is_bound
+    output = run_python(tmp_path, "-c", f"import {imports}; twinclock.run(*{RUN}, 'hardware=cpu')")
+    assert ("-w1-" in output) == is_bound
     assert ("OMP_PROC_BIND=spread OMP_PLACES=threads" in output) == is_bound
 
 

@@ -14,7 +14,6 @@ from harness.runner.setup import Setup
 from harness.settings.folders import CONF
 from harness.settings.options import names_of
 from harness.terminal.commands import typed
-from twinclock_imports.openmp_binding import explain_hidden_cores
 
 
 def check_launcher(setup: Setup) -> list[str]:
@@ -120,5 +119,4 @@ def note_unused_threads(setup: Setup) -> list[str]:
     if most == setup.num_workers:
         return []
     has = f"this machine has 1 core with {hardware.topology.num_places('siblings')} hardware threads"
-    advice = f"hardware.pin_policy=siblings starts {most}, which share the core"
-    return [f"{has}: the run has 1 worker ({advice}){explain_hidden_cores()}"]
+    return [f"{has}: the run has 1 worker (hardware.pin_policy=siblings starts {most}, which share the core)"]
