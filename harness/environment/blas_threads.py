@@ -20,7 +20,7 @@ _VARIABLES = {
     "mkl": ("MKL_NUM_THREADS",),
     "blis": ("BLIS_NUM_THREADS",),
 }
-_FOR_LATER_LIBRARIES = "OPENBLAS_DEFAULT_NUM_THREADS"  # OpenBLAS offers it to programs, and leaves the others to users
+_FOR_LATER_LIBRARIES = "OPENBLAS_DEFAULT_NUM_THREADS"  # OpenBLAS reads it when it is loaded, and users seldom set it
 _NUM_CPUS = len(allowed_cpus())  # OpenBLAS lowers a user's number to this one
 
 
@@ -66,7 +66,7 @@ def _read_users_number(kind: str) -> int | None:
 
 @lru_cache(maxsize=1)
 def _find_libraries(num_modules: int) -> list[LibController]:
-    """Return the loaded BLAS libraries. The search takes milliseconds, so it is repeated only after an import."""
+    """Return the loaded BLAS libraries. `num_modules` is the cache's key, so only an import repeats the slow search."""
     return ThreadpoolController().select(user_api="blas").lib_controllers
 
 

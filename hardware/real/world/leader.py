@@ -36,7 +36,7 @@ from harness.environment.processes import has_ended
 from harness.errors import LostConnection, UserError, WorkerFailed
 
 SETTLE_S = 1.0  # seconds to wait after a first failure, which may be only the consequence of another failure
-SILENT_S = 5 * BEAT_S  # a pause does not wait for the snapshots of a rank whose heartbeat has stopped for this long
+SILENT_S = 5 * BEAT_S  # nobody waits for the snapshots of a rank whose heartbeat has stopped for this long
 FAREWELL_S = 3.0  # seconds that the other ranks get to learn how the run ended
 ARRIVAL_S = 60.0  # seconds to keep the store, which ends with this process, for ranks that have not reached it yet
 LOOPBACK_ONLY = "; for ranks on other hosts, set MASTER_ADDR to an address of this host that they reach"
@@ -109,7 +109,7 @@ class _Leader:
             program.workers(crew.num_workers),
             crew.timeout_s,
             has_more=lambda: store.has(HELD),
-            hand_over=lambda: self._collect_snapshots(limit_s=crew.timeout_s / 2, silent_s=SILENT_S),
+            hand_over=lambda: self._collect_snapshots(crew.timeout_s / 2, self._must_end_pause),
         )
         self._program = program
         self._failures: list[Failed] = []
@@ -132,7 +132,7 @@ class _Leader:
                 monitor(processed(self._counters))  # shows the progress
                 wait_s = self._pauses.look()  # begins or ends a pause for an evaluation
                 self._watch_heartbeats()
-            self._collect_snapshots(limit_s=math.inf, silent_s=math.inf)
+            self._collect_snapshots(math.inf, self._has_failed)
             self._wait_for_reports()
         except KeyboardInterrupt as interrupt:
             # torchrun also sends an interrupt after a rank's death; the death then takes precedence
@@ -141,8 +141,9 @@ class _Leader:
             self._failures.append(Failed(failure, float("-inf")))
         except dist.DistError as error:
             self._failures.append(Failed(WorkerFailed(f"the store of the world is gone: {error}"), float("inf")))
-        if self._failures:
-            self._salvage_snapshots()
+        with suppress(dist.DistError, WorkerFailed, KeyboardInterrupt):  # an earlier failure is the one to report
+            if self._failures or self._has_failed():
+                self._salvage_snapshots()
         self._receiver.close(SETTLE_S if self._failures or thread.is_alive() else self._timeout_s)
         self._line.flag.close()
         torch.set_num_threads(num_threads_before)
@@ -151,39 +152,31 @@ class _Leader:
     def _keep(self, rank: int, observation: Observation) -> None:
         self._observations[rank].append(self._monitor.keep(observation))
 
-    def _request_snapshots(self, limit_s: float) -> None:
-        """Ask all ranks for the snapshots and notes in their outboxes, and answer for rank 0."""
+    def _collect_snapshots(self, limit_s: float, must_stop: Callable[[], bool]) -> None:
+        """Fetch the snapshots and notes that the ranks hold, for at most `limit_s` and until `must_stop` is true."""
+        deadline_s = time.monotonic() + limit_s
         number = self._hand_overs
         self._hand_overs += 1
-        request_hand_over(self._store, number, limit_s)
-        self._line.outbox.answer(number)
+        with request_hand_over(self._store, number):
+            self._line.outbox.answer(number)
+            while any(self._receiver.end_marks[rank] <= number for rank in range(self._num_ranks)):
+                self._watch_heartbeats()
+                if time.monotonic() >= deadline_s or must_stop():
+                    return
+                time.sleep(WAIT_S)
 
-    def _list_late_ranks(self) -> list[int]:
-        """Return the ranks whose answer to the latest request for snapshots has not arrived whole."""
-        return [rank for rank in range(self._num_ranks) if self._receiver.end_marks[rank] < self._hand_overs]
-
-    def _collect_snapshots(self, limit_s: float, silent_s: float) -> None:
-        """Fetch the snapshots of all ranks. A failure ends the wait.
-
-        Args:
-            limit_s: the time after which the ranks begin to send no further snapshot.
-            silent_s: the wait also ends if the heartbeat of a rank has stopped for this long. That rank is probably
-                dead, which the others notice only once they train again.
-        """
-        self._request_snapshots(limit_s)
-        while self._list_late_ranks() and not self._has_failed():
-            self._watch_heartbeats()
-            if any(self._watched_s > since_s + silent_s for _, since_s in self._beats.values()):
-                return
-            time.sleep(WAIT_S)
+    def _must_end_pause(self) -> bool:
+        """Return whether the ranks must go on at once, to save a last checkpoint or to notice that one has died."""
+        return self._monitor.is_stopping or self._has_failed() or self._has_silent_rank()
 
     def _salvage_snapshots(self) -> None:
-        """After a failure, give the ranks that are still alive a moment to send their snapshots."""
-        settled_s = time.monotonic() + SETTLE_S
-        with suppress(dist.DistError):
-            self._request_snapshots(SETTLE_S)
-            while self._list_late_ranks() and time.monotonic() < settled_s:
-                time.sleep(WAIT_S)
+        """After a failure, fetch the snapshots that led up to it. After an interrupt or a death, wait only briefly."""
+        failures = self._failures + _select_messages(Failed, *self._read_all_messages())
+        is_urgent = any(isinstance(failed.error, KeyboardInterrupt | LostConnection) for failed in failures)
+        self._collect_snapshots(SETTLE_S if is_urgent else self._timeout_s / 2, self._has_silent_rank)
+
+    def _has_silent_rank(self) -> bool:
+        return any(self._watched_s > since_s + SILENT_S for _, since_s in self._beats.values())
 
     def _report_error(self, error: Exception) -> None:
         with suppress(dist.DistError):  # without a store the run has failed already
@@ -216,7 +209,7 @@ class _Leader:
 
     def _build_execution(self) -> Execution:
         """Return the result of the run. After a failure it has the earliest error, and the last measures of ranks."""
-        messages = [self._line.sent, *(self._read_messages(rank) for rank in range(1, self._num_ranks))]
+        messages = self._read_all_messages()
         observations: list[Observation] = []
         for snapshots, sent in zip(self._observations, messages, strict=True):
             observations += _correct_times(snapshots, sent)
@@ -235,6 +228,9 @@ class _Leader:
         conclude(execution, finished, start_s, shares, self._job.names, self._pauses.spans)
         execution.facts |= self._line.clock.facts()
         return execution
+
+    def _read_all_messages(self) -> list[list]:
+        return [self._line.sent, *(self._read_messages(rank) for rank in range(1, self._num_ranks))]
 
     def _read_messages(self, rank: int) -> list:
         """Return the messages that have arrived from a rank so far."""

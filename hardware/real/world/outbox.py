@@ -1,21 +1,19 @@
 """Holds a rank's snapshots and notes until the run's clock stands still, since they would slow the training's links.
 
-a rank                                  rank 0
-trains, and fills its outbox         -> held, so that rank 0 pauses the run when an evaluation is due
-                                     <- hand-over <n>, with a time limit: in a pause, and when the run has ended
-sends what it holds (snapshots.py)   ->
-its rank, after the last snapshot    -> evaluates, once all ranks have sent theirs
+a rank                                          rank 0
+fills its outbox, and sets the key "held"    -> pauses the run when an evaluation is due
+                                             <- requests a hand-over, in that pause and when the run has ended
+sends what it holds, and then an end mark    -> waits for the end marks of all ranks
+keeps what it has not begun to send          <- closes the hand-over, also if it cannot wait any longer
 
 A thread answers rank 0, since the rank itself may be blocked in a collective during a pause. Snapshots for which the
 memory has no room wait in the temporary folder of the rank's host.
 """
 
-import math
 import threading
-import time
 from collections import deque
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from itertools import count
 
 import torch.distributed as dist
@@ -45,11 +43,10 @@ class Outbox:
         self._messages.append(message)
         self._store.put(HELD, None)
 
-    def send_all(self, limit_s: float = math.inf) -> None:
-        """Send the messages in their order. Those that have not begun within `limit_s` stay for a later call."""
-        deadline_s = time.monotonic() + limit_s
+    def send_all(self, must_stop: Callable[[], bool] = lambda: False) -> None:
+        """Send the messages in their order. Once `must_stop` returns true, the rest stays for a later call."""
         with self._sending:
-            while self._messages and time.monotonic() < deadline_s:
+            while self._messages and not must_stop():
                 message = self._messages.popleft()
                 if isinstance(message, Observation):
                     self._send_snapshot(message)
@@ -58,7 +55,8 @@ class Outbox:
 
     def answer(self, number: int) -> None:
         """Wait until rank 0 has requested the hand-over with this number, and do this rank's part of it."""
-        self.send_all(limit_s=self._store.get(f"hand-over {number}"))
+        self._store.wait(f"hand-over {number}")
+        self.send_all(must_stop=lambda: self._store.has(f"hand-over {number} closed"))
         send_end_mark(self._store, self._rank)
 
     def answer_in_background(self) -> None:
@@ -72,7 +70,12 @@ class Outbox:
         threading.Thread(target=answer_all, name="outbox", daemon=True).start()
 
 
-def request_hand_over(store: WorldStore, number: int, limit_s: float) -> None:
-    """Ask all ranks to send what they hold, and to begin no further message after `limit_s`."""
+@contextmanager
+def request_hand_over(store: WorldStore, number: int) -> Iterator[None]:
+    """Ask all ranks to send what they hold. After this block, they begin to send no further message."""
     store.delete(HELD)
-    store.put(f"hand-over {number}", limit_s)
+    store.put(f"hand-over {number}", None)
+    try:
+        yield
+    finally:
+        store.put(f"hand-over {number} closed", None)

@@ -25,7 +25,7 @@ from hardware.real.control.pauses import PauseFlag
 from hardware.real.world.world_store import WorldStore
 from harness.core.contract.observation import Note, Observation
 from harness.core.serialization.codec import bytes_of
-from harness.core.serialization.spool import Packer, TensorFile, Unpacker
+from harness.core.serialization.spool import PREFIX, Packer, TensorFile, Unpacker
 
 CHUNK_BYTES = 2**21  # smaller than the largest value that the store accepts
 CHUNKS_AHEAD = 8  # the most chunks that a rank sends before rank 0 has taken them
@@ -109,6 +109,9 @@ class SnapshotReceiver:
         with suppress(dist.DistError):
             self._store.put(_claim_key(self._store), None)  # None ends the thread, after all earlier snapshots
             self._thread.join(timeout_s)
+        if self._thread.is_alive() and self._folder is not None:  # it may have written a part of a snapshot
+            for path in self._folder.glob(f"{PREFIX}*"):
+                path.unlink(missing_ok=True)
 
     def _receive(self) -> None:
         unpackers: defaultdict[int, Unpacker] = defaultdict(Unpacker)

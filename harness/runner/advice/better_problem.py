@@ -82,7 +82,7 @@ def _can_gain(setup: Setup, throughput: float) -> bool:
 
 
 def _suggest_socket_replicas(setup: Setup) -> list[str]:
-    """Return the overrides for a replica and a shard of the data per socket, if default Hogwild has two; else [].
+    """Return the overrides for a replica and a shard per socket, if default Hogwild runs on two sockets; else [].
 
     With three or four replicas the loss blows up. docs/guides/hogwild.md has the speedups for 2 to 128 workers.
     """

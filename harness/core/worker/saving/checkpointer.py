@@ -124,7 +124,7 @@ class Checkpointer:
         self._tracked.save(self._number, saved_epochs, self._wait_for_all)
         if place.rank == 0:
             self._commit(begin_s, samples, updates, is_last, follows_last_step=has_spent_budget and is_at_last_step)
-        # A resumed run cannot take the earlier snapshots again. They follow the commit, since they may take long.
+        # Send the held snapshots, which a resumed run cannot take again. That may take long, so the commit comes first.
         place.deliver_snapshots(self._num_ranks)
         if place.rank == 0 and not is_last and (self._folder.stop_file.exists() or place.add("stops", 0)):
             raise Stopped
