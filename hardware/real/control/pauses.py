@@ -20,6 +20,10 @@ LOOK_S = 0.25  # seconds between two calls of the monitor
 WAIT_S = 0.005  # seconds between two checks whether the workers have stopped
 SLEEP_S = 0.001  # seconds between a paused worker's checks whether it may continue
 PATIENCE_S = 0.1  # the shortest wait for the other workers once one worker has stopped
+# A pause releases asynchronous workers together, although they stopped at different times. They then queue at a busy
+# server, which costs about ten times the gap between their stops. So the next pause waits for a multiple of that gap.
+GAPS_BETWEEN_PAUSES = 200
+MOST_BETWEEN_PAUSES_S = 60.0
 _IS_RAISED, _STOPPED_S, _PROBES_FROM = range(3)  # the positions of the values in a `PauseFlag`'s memory
 
 
@@ -80,6 +84,7 @@ class Pauses:
         timeout_s: the time after which a rank that is blocked during a pause would fail.
         has_more: returns whether there are snapshots that the monitor has not been given.
         hand_over: gives these snapshots to the monitor; called in a pause.
+        is_asynchronous: whether the workers may be out of step.
 
     Attributes:
         spans: the host times (begin, end) between which the run's clock stood still.
@@ -94,7 +99,10 @@ class Pauses:
         timeout_s: float,
         has_more: Callable[[], bool] = lambda: False,
         hand_over: Callable[[], None] = lambda: None,
+        is_asynchronous: bool = False,
     ) -> None:
+        self._is_asynchronous = is_asynchronous
+        self._next_pause_s = 0.0  # no pause begins before this time
         self._has_more = has_more
         self._hand_over = hand_over
         self._flag = flag
@@ -105,7 +113,8 @@ class Pauses:
         self.spans: list[tuple[float, float]] = []
         self._before = 0  # the value of the counter "paused" when the flag was raised
         self._stopped = 0  # the number of workers that have stopped since then
-        self._raised_s = self._last_stop_s = 0.0  # when the flag was raised, and when the latest stop was noticed
+        self._raised_s = 0.0  # when the flag was raised
+        self._first_stop_s = self._last_stop_s = 0.0  # when the first stop and the latest one were noticed
         self._deadline_s = 0.0  # when the evaluation begins even if some workers have not stopped
 
     def look(self) -> float:
@@ -113,7 +122,7 @@ class Pauses:
         now_s = time.perf_counter()
         if not self._flag.is_raised:
             needs_pause = self._monitor.wants_pause() or (self._monitor.is_due() and self._has_more())
-            if not needs_pause:
+            if not needs_pause or now_s < self._next_pause_s:
                 return LOOK_S
             self._before = self._counters.value("paused")
             self._stopped = 0
@@ -124,6 +133,7 @@ class Pauses:
         stopped = self._counters.value("paused") - self._before  # the counter only grows, over all pauses
         if stopped > self._stopped:
             if not self._stopped:
+                self._first_stop_s = now_s
                 first_wait_s = now_s - self._raised_s  # this shows how long a step is; the others get twice as long
                 self._deadline_s = now_s + min(PATIENCE_S + 2 * first_wait_s, self._timeout_s / 4)
             self._stopped = stopped
@@ -131,6 +141,9 @@ class Pauses:
         if not stopped or (stopped < self._num_workers and now_s < self._deadline_s):
             return WAIT_S
         self._evaluate()
+        if self._is_asynchronous:
+            gap_s = self._last_stop_s - self._first_stop_s
+            self._next_pause_s = time.perf_counter() + min(GAPS_BETWEEN_PAUSES * gap_s, MOST_BETWEEN_PAUSES_S)
         return LOOK_S
 
     def _evaluate(self) -> None:

@@ -99,7 +99,14 @@ class _Parent:
         self._counters = SharedCounters(self._common["counters"])
         workers = program.workers(crew.num_workers)
         self._pauses = Pauses(
-            self._flag, self._counters, monitor, workers, crew.timeout_s, self._has_snapshots, self._take_snapshots
+            self._flag,
+            self._counters,
+            monitor,
+            workers,
+            crew.timeout_s,
+            self._has_snapshots,
+            self._take_snapshots,
+            is_asynchronous=not program.algorithm.synchronous,
         )
 
         # The fork server preloads the modules that define the algorithm, the problem and their base classes.

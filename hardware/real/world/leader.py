@@ -110,6 +110,7 @@ class _Leader:
             crew.timeout_s,
             has_more=lambda: store.has(HELD),
             hand_over=lambda: self._collect_snapshots(crew.timeout_s / 2, self._must_end_pause),
+            is_asynchronous=not program.algorithm.synchronous,
         )
         self._program = program
         self._failures: list[Failed] = []

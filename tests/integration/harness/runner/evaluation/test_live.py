@@ -119,6 +119,22 @@ def test_workers_leave_a_pause_before_their_collectives_would_time_out():
     assert "hardware.timeout_s=0.02" in monitor.reasons[0]
 
 
+@pytest.mark.parametrize("is_asynchronous", [False, True])
+def test_asynchronous_workers_that_stop_far_apart_are_paused_less_often(is_asynchronous):
+    flag, counters = PauseFlag(), LocalCounters()
+    monitor = Monitor(lambda samples: None)
+    monitor.wants_pause = lambda: True
+    pauses = Pauses(flag, counters, monitor, num_workers=2, timeout_s=300, is_asynchronous=is_asynchronous)
+    pauses.look()
+    for _ in range(2):
+        time.sleep(0.05)
+        counters.add("paused", 1)
+        pauses.look()
+    assert len(pauses.spans) == 1
+    pauses.look()
+    assert flag.is_raised != is_asynchronous
+
+
 def test_suspending_the_whole_run_counts_once_whether_a_worker_sleeps_or_is_blocked():
     flag, start_s = PauseFlag(), time.perf_counter()
     sleeping, blocked = HostClock(start_s, flag.stopped_s), HostClock(start_s, flag.stopped_s)
