@@ -13,7 +13,9 @@ memory has no room wait in the temporary folder of the rank's host.
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from itertools import count
 
 import torch.distributed as dist
@@ -24,6 +26,7 @@ from harness.core.contract.observation import Note, Observation
 from harness.core.serialization.spool import hold_or_spool
 
 HELD = "held"  # this key has a value if some rank has added to its outbox since the last hand-over began
+ANSWER_S = 5.0  # the longest wait for the counts of bytes that a snapshot lacks
 
 
 class Outbox:
@@ -33,23 +36,27 @@ class Outbox:
         self._store = store
         self._rank = rank
         self._send_snapshot = send_snapshot
-        self._messages: deque[Observation | Note] = deque()
+        self._messages: deque[tuple[Observation | Note, Future[int] | None]] = deque()
         self._sending = threading.Lock()
 
-    def add(self, message: Observation | Note) -> None:
-        """Hold a snapshot or a note. The call waits for no other host."""
+    def add(self, message: Observation | Note, others_bytes: Future[int] | None = None) -> None:
+        """Hold a snapshot or a note. The call waits for no other host.
+
+        Args:
+            others_bytes: what the other ranks have sent, if that is to be added to the snapshot's `sent_bytes`.
+        """
         if isinstance(message, Observation):
             message = hold_or_spool(message, folder=None)
-        self._messages.append(message)
+        self._messages.append((message, others_bytes))
         self._store.put(HELD, None)
 
     def send_all(self, must_stop: Callable[[], bool] = lambda: False) -> None:
         """Send the messages in their order. Once `must_stop` returns true, the rest stays for a later call."""
         with self._sending:
             while self._messages and not must_stop():
-                message = self._messages.popleft()
+                message, others_bytes = self._messages.popleft()
                 if isinstance(message, Observation):
-                    self._send_snapshot(message)
+                    self._send_snapshot(_add_bytes(message, others_bytes))
                 else:
                     send_note(self._store, message)
 
@@ -68,6 +75,16 @@ class Outbox:
                     self.answer(number)
 
         threading.Thread(target=answer_all, name="outbox", daemon=True).start()
+
+
+def _add_bytes(snapshot: Observation, others_bytes: Future[int] | None) -> Observation:
+    """Return a snapshot with the other ranks' bytes added. They are unknown if one of these ranks has failed."""
+    if others_bytes is None or snapshot.sent_bytes is None:
+        return snapshot
+    try:
+        return replace(snapshot, sent_bytes=snapshot.sent_bytes + others_bytes.result(ANSWER_S))
+    except TimeoutError:
+        return replace(snapshot, sent_bytes=None)
 
 
 @contextmanager

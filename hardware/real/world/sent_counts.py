@@ -7,8 +7,10 @@ bytes <rank>/<number>         -> reads its count
 
 import threading
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from itertools import count
+from queue import Queue
 
 import torch.distributed as dist
 
@@ -21,6 +23,33 @@ def ask_sent_bytes(store: WorldStore, ranks: Sequence[int]) -> int:
     """Return the sum of the bytes that these ranks have sent. Rank 0 ends the run if one of them has died."""
     keys = [_send_question(store, rank, wants_answer=True) for rank in ranks]
     return sum(store.take(f"{key} sent") for key in keys)
+
+
+class BackgroundQuestions:
+    """Asks some ranks for their bytes in a thread, since a server that waited for them would hold up its workers."""
+
+    def __init__(self, store: WorldStore, ranks: Sequence[int]) -> None:
+        self._store = store
+        self._ranks = ranks
+        self._answers: Queue[Future[int]] = Queue()
+        threading.Thread(target=self._ask_all, name="questions", daemon=True).start()
+
+    def ask(self) -> Future[int]:
+        """Return the sum of the bytes that the ranks have sent, as it will be when the question reaches them."""
+        answer: Future[int] = Future()
+        self._answers.put(answer)
+        return answer
+
+    def wait(self) -> None:
+        """Wait until all questions are answered."""
+        self._answers.join()
+
+    def _ask_all(self) -> None:
+        while True:
+            answer = self._answers.get()
+            with suppress(dist.DistError):  # without a store, the run has failed
+                answer.set_result(ask_sent_bytes(self._store, self._ranks))
+            self._answers.task_done()
 
 
 @contextmanager

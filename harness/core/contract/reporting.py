@@ -13,6 +13,7 @@ class PlaceReporting(ABC):
 
     interleaving: Interleaving  # the worker's timing-dependent decisions, recorded for replay
     measures: dict[str, Any]  # the values of `worker.measure` and `conclude`; see `harness.core.measuring.measures`
+    adds_others_bytes = False  # whether `report` adds the other ranks' bytes to a snapshot of the run's model
 
     @abstractmethod
     def report(self, observation: Observation) -> None:

@@ -38,7 +38,8 @@ class SentBytes:
         if not self.is_known:
             return None
         if member is None:
-            return self._earlier_bytes + self._place.read_sent_bytes(range(self._place.num_workers))
+            ranks = [self._place.rank] if self._place.adds_others_bytes else range(self._place.num_workers)
+            return self._earlier_bytes + self._place.read_sent_bytes(ranks)
         server_bytes = self.read_server_bytes() if member == 0 else 0  # the runner's sum must have them only once
         return self.read_worker_bytes() + server_bytes
 
