@@ -65,6 +65,7 @@ def observer(budget_samples):
     algorithm.compared_with = "sgd"
     place.num_workers = 1
     place.read_sent_bytes = lambda ranks: 0
+    place.adds_others_bytes = False
     return Observer(place, program), seen
 
 
