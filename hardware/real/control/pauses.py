@@ -15,6 +15,7 @@ from collections.abc import Callable
 from hardware.real.control.counters import Counters
 from hardware.real.cores.segment import Segment
 from harness.core.contract.monitor import Monitor
+from harness.core.program.program import Program
 
 LOOK_S = 0.25  # seconds between two calls of the monitor
 WAIT_S = 0.005  # seconds between two checks whether the workers have stopped
@@ -23,8 +24,14 @@ PATIENCE_S = 0.1  # the shortest wait for the other workers once one worker has 
 # A pause releases asynchronous workers together, although they stopped at different times. They then queue at a busy
 # server, which costs about ten times the gap between their stops. So the next pause waits for a multiple of that gap.
 GAPS_BETWEEN_PAUSES = 200
-MOST_BETWEEN_PAUSES_S = 60.0
+MAX_PAUSE_INTERVAL_S = 60.0  # the longest such wait
 _IS_RAISED, _STOPPED_S, _PROBES_FROM = range(3)  # the positions of the values in a `PauseFlag`'s memory
+
+
+def may_postpone_pauses(program: Program) -> bool:
+    """Return whether the workers are asynchronous, and no evaluation in a pause can end their run."""
+    ends_by_evaluation = program.ending is not None and program.ending.at_target
+    return not program.algorithm.synchronous and not ends_by_evaluation
 
 
 class PauseFlag:
@@ -84,7 +91,7 @@ class Pauses:
         timeout_s: the time after which a rank that is blocked during a pause would fail.
         has_more: returns whether there are snapshots that the monitor has not been given.
         hand_over: gives these snapshots to the monitor; called in a pause.
-        is_asynchronous: whether the workers may be out of step.
+        may_postpone: whether a pause may wait for `GAPS_BETWEEN_PAUSES`; see `may_postpone_pauses`.
 
     Attributes:
         spans: the host times (begin, end) between which the run's clock stood still.
@@ -99,9 +106,9 @@ class Pauses:
         timeout_s: float,
         has_more: Callable[[], bool] = lambda: False,
         hand_over: Callable[[], None] = lambda: None,
-        is_asynchronous: bool = False,
+        may_postpone: bool = False,
     ) -> None:
-        self._is_asynchronous = is_asynchronous
+        self._may_postpone = may_postpone
         self._next_pause_s = 0.0  # no pause begins before this time
         self._has_more = has_more
         self._hand_over = hand_over
@@ -141,9 +148,9 @@ class Pauses:
         if not stopped or (stopped < self._num_workers and now_s < self._deadline_s):
             return WAIT_S
         self._evaluate()
-        if self._is_asynchronous:
+        if self._may_postpone:
             gap_s = self._last_stop_s - self._first_stop_s
-            self._next_pause_s = time.perf_counter() + min(GAPS_BETWEEN_PAUSES * gap_s, MOST_BETWEEN_PAUSES_S)
+            self._next_pause_s = time.perf_counter() + min(GAPS_BETWEEN_PAUSES * gap_s, MAX_PAUSE_INTERVAL_S)
         return LOOK_S
 
     def _evaluate(self) -> None:

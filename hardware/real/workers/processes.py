@@ -18,7 +18,7 @@ from typing import Any, Self
 from hardware.base import Execution
 from hardware.real.control.counters import SharedCounters, processed
 from hardware.real.control.interruptible import interruptible
-from hardware.real.control.pauses import PauseFlag, Pauses
+from hardware.real.control.pauses import PauseFlag, Pauses, may_postpone_pauses
 from hardware.real.control.signals import deaf, suspending, terminable
 from hardware.real.cores import simd
 from hardware.real.cores.segment import Segment
@@ -106,7 +106,7 @@ class _Parent:
             crew.timeout_s,
             self._has_snapshots,
             self._take_snapshots,
-            is_asynchronous=not program.algorithm.synchronous,
+            may_postpone=may_postpone_pauses(program),
         )
 
         # The fork server preloads the modules that define the algorithm, the problem and their base classes.

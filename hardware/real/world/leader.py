@@ -13,7 +13,7 @@ import torch.distributed as dist
 
 from hardware.base import Execution
 from hardware.real.control.counters import processed
-from hardware.real.control.pauses import LOOK_S, WAIT_S, Pauses
+from hardware.real.control.pauses import LOOK_S, WAIT_S, Pauses, may_postpone_pauses
 from hardware.real.timing.breakdown import shares_of
 from hardware.real.workers.conclusion import conclude
 from hardware.real.workers.crew import Crew, as_failure
@@ -36,7 +36,7 @@ from harness.environment.processes import has_ended
 from harness.errors import LostConnection, UserError, WorkerFailed
 
 SETTLE_S = 1.0  # seconds to wait after a first failure, which may be only the consequence of another failure
-SILENT_S = 5 * BEAT_S  # nobody waits for the snapshots of a rank whose heartbeat has stopped for this long
+SILENT_S = 5 * BEAT_S  # rank 0 stops waiting for a rank's snapshots after this many seconds without a heartbeat
 FAREWELL_S = 3.0  # seconds that the other ranks get to learn how the run ended
 ARRIVAL_S = 60.0  # seconds to keep the store, which ends with this process, for ranks that have not reached it yet
 LOOPBACK_ONLY = "; for ranks on other hosts, set MASTER_ADDR to an address of this host that they reach"
@@ -110,7 +110,7 @@ class _Leader:
             crew.timeout_s,
             has_more=lambda: store.has(HELD),
             hand_over=lambda: self._collect_snapshots(crew.timeout_s / 2, self._must_end_pause),
-            is_asynchronous=not program.algorithm.synchronous,
+            may_postpone=may_postpone_pauses(program),
         )
         self._program = program
         self._failures: list[Failed] = []

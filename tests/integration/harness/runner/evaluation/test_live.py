@@ -4,6 +4,7 @@ import io
 import time
 from dataclasses import dataclass, replace
 
+import composed
 import pytest
 import torch
 from lasting import outcome_of, small
@@ -12,7 +13,7 @@ from worlds import world
 
 from algorithms.base import Algorithm
 from hardware.real.control.counters import LocalCounters
-from hardware.real.control.pauses import PauseFlag, Pauses
+from hardware.real.control.pauses import PauseFlag, Pauses, may_postpone_pauses
 from hardware.real.timing.host_clock import HostClock
 from harness.core.contract.monitor import Monitor
 from harness.core.contract.observation import Observation
@@ -21,6 +22,7 @@ from harness.records.record import Record
 from harness.runner.evaluation import live
 from harness.runner.evaluation.cancelling import Cancelled, Cancelling
 from harness.runner.evaluation.curves import Curves
+from harness.runner.program.making import make_program
 
 EVALUATION_S = 0.2
 
@@ -119,12 +121,22 @@ def test_workers_leave_a_pause_before_their_collectives_would_time_out():
     assert "hardware.timeout_s=0.02" in monitor.reasons[0]
 
 
-@pytest.mark.parametrize("is_asynchronous", [False, True])
-def test_asynchronous_workers_that_stop_far_apart_are_paused_less_often(is_asynchronous):
+@pytest.mark.parametrize(
+    ("options", "is_postponed"),
+    [
+        (["algorithm=parameter_server"], True),
+        (["algorithm=parameter_server", "budget.seconds=100"], True),
+        (["algorithm=parameter_server", "budget.until_target=true", "target.loss=1.0"], False),
+        (["algorithm=parameter_server", "budget.patience=2"], False),
+        (["algorithm=all_reduce"], False),
+    ],
+)
+def test_a_pause_of_asynchronous_workers_is_postponed_unless_it_may_end_the_run(options, is_postponed):
+    program = make_program(composed.setup("problem=digits_mlp", "hardware=cpu", *options))
     flag, counters = PauseFlag(), LocalCounters()
     monitor = Monitor(lambda samples: None)
     monitor.wants_pause = lambda: True
-    pauses = Pauses(flag, counters, monitor, num_workers=2, timeout_s=300, is_asynchronous=is_asynchronous)
+    pauses = Pauses(flag, counters, monitor, num_workers=2, timeout_s=300, may_postpone=may_postpone_pauses(program))
     pauses.look()
     for _ in range(2):
         time.sleep(0.05)
@@ -132,7 +144,7 @@ def test_asynchronous_workers_that_stop_far_apart_are_paused_less_often(is_async
         pauses.look()
     assert len(pauses.spans) == 1
     pauses.look()
-    assert flag.is_raised != is_asynchronous
+    assert flag.is_raised != is_postponed
 
 
 def test_suspending_the_whole_run_counts_once_whether_a_worker_sleeps_or_is_blocked():
