@@ -126,21 +126,29 @@ class EvaluatingObserver(Observer):
 
     def _evaluate_and_save(self, stamp: Observation, needs_metrics: bool, is_last: bool) -> Observation:
         """Save the model if it is final. Return `stamp`, which has the time and the counts, with any needed metrics."""
-        with self.point.entered():
-            shards, buffers, consensus_metrics = self._collect_run_model()
-            if is_last and self._program.weights_folder is not None:
-                self._evaluator.save(shards, buffers, Path(self._program.weights_folder))
-            if not needs_metrics:
-                return stamp
-            with catch_logs(self._program.logs_folder, None if stamp.is_probe else stamp.samples):
-                stamp = replace(stamp, metrics=self._evaluator.metrics(shards, buffers, is_last) | consensus_metrics)
-        del shards  # so that their memory can be returned
-        self._make_room()
-        if self._needs_initial:
+        if is_last:
+            self._save_final_model()  # first, so that a metric that fails loses no weights
+        if not needs_metrics:
+            return stamp
+        if self._needs_initial:  # a metric may keep state, so it must see the initial model before any other
+            self._make_room()
             with catch_logs(self._program.logs_folder, 0):
                 stamp = replace(stamp, initial_metrics=self._evaluator.initial_metrics(is_last))
-            self._needs_initial = False
+            self._make_room()
+        with self.point.entered():
+            shards, buffers, consensus_metrics = self._collect_run_model()
+            with catch_logs(self._program.logs_folder, None if stamp.is_probe else stamp.samples):
+                stamp = replace(stamp, metrics=self._evaluator.metrics(shards, buffers, is_last) | consensus_metrics)
+        self._needs_initial = False
         return stamp
+
+    def _save_final_model(self) -> None:
+        """Write the run's model, if the run saves its weights."""
+        if self._program.weights_folder is None:
+            return
+        with self.point.entered():
+            shards, buffers, _ = self._collect_run_model()
+            self._evaluator.save(shards, buffers, Path(self._program.weights_folder))
 
     def _make_room(self) -> None:
         """Return freed memory to the system, since steps and evaluations cannot reuse each other's tensors."""

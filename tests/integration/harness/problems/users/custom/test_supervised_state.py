@@ -101,3 +101,13 @@ def test_a_simulated_restart_keeps_the_collate_fn(tmp_path: Path) -> None:
         assert done.returncode == 0, done.stderr
     whole, restarted = (json.loads((tmp_path / name / "summary.json").read_text()) for name in ("whole", "restarted"))
     assert len(restarted["goodput/faults"]) == 1 and restarted["train/loss"] == whole["train/loss"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("algorithm", ["all_reduce", "fsdp"])
+def test_a_metric_on_the_workers_sees_the_initial_model_first(algorithm: str, tmp_path: Path) -> None:
+    chosen = write_study(tmp_path, "loss: torch.nn.CrossEntropyLoss")
+    chosen += [f"algorithm={algorithm}", "hardware=cpu", "evaluate_on=workers", "baseline=none"]
+    done = command(*chosen, f"hydra.run.dir={tmp_path / 'run'}", runs_dir=tmp_path)
+    assert done.returncode == 0, done.stderr
+    assert [calls for _, calls in read_curves(tmp_path / "run")] == [1, 2, 3]
