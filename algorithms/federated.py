@@ -104,7 +104,7 @@ class Federated(WithClients):
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         super().preflight(problem, num_workers, epochs)
-        rule = "must be false unless algorithm/optimizer=sgd, with no momentum, and only weight_decay in its groups"
+        rule = "must be false unless algorithm/optimizer=sgd has no momentum and its groups set only weight_decay"
         is_exact = _steps_along_gradient(self.optimizer)
         require(is_exact or not self.control_variates, "algorithm.control_variates", rule, True)
         rule = "must be false unless algorithm/combining=mean, since the control variate is a mean over all clients"

@@ -188,7 +188,7 @@ def _suggest_earlier_reading(problem: Any) -> str:
             continue
         if getattr(problem, field.name) != field.metadata["earlier"]:
             overrides.append(f"problem.{field.name}={json.dumps(field.metadata['earlier'])}")
-    return f"and if that run had {' '.join(overrides)} or is older than that setting, add it" if overrides else ""
+    return f"and add {' '.join(overrides)} if that run used it or is older than the setting" if overrides else ""
 
 
 def watch(model: nn.Module, seed: int, device: torch.device | None = None) -> None:

@@ -4,7 +4,7 @@ a rank                                          rank 0
 fills its outbox, and sets the key "held"    -> pauses the run when an evaluation is due
                                              <- requests a hand-over, in that pause and when the run has ended
 sends what it holds, and then an end mark    -> waits for the end marks of all ranks
-keeps what it has not begun to send          <- closes the hand-over, also if it cannot wait any longer
+keeps what it has not begun to send          <- closes the hand-over when all have answered, or when it must stop
 
 A thread answers rank 0, since the rank itself may be blocked in a collective during a pause. Snapshots for which the
 memory has no room wait in the temporary folder of the rank's host.
@@ -26,7 +26,7 @@ from harness.core.contract.observation import Note, Observation
 from harness.core.serialization.spool import hold_or_spool
 
 HELD = "held"  # this key has a value if some rank has added to its outbox since the last hand-over began
-ANSWER_S = 5.0  # the longest wait for the counts of bytes that a snapshot lacks
+ANSWER_S = 5.0  # the longest wait for the other ranks' byte counts
 
 
 class Outbox:

@@ -35,7 +35,7 @@ class BackgroundQuestions:
         threading.Thread(target=self._ask_all, name="questions", daemon=True).start()
 
     def ask(self) -> Future[int]:
-        """Return the sum of the bytes that the ranks have sent, as it will be when the question reaches them."""
+        """Return a future for the ranks' total bytes. Each rank reads its count when the question arrives."""
         answer: Future[int] = Future()
         self._answers.put(answer)
         return answer

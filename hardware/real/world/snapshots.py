@@ -109,7 +109,7 @@ class SnapshotReceiver:
         with suppress(dist.DistError):
             self._store.put(_claim_key(self._store), None)  # None ends the thread, after all earlier snapshots
             self._thread.join(timeout_s)
-        if self._thread.is_alive() and self._folder is not None:  # it may have written a part of a snapshot
+        if self._thread.is_alive() and self._folder is not None:  # the thread may have left a partly written file
             for path in self._folder.glob(f"{PREFIX}*"):
                 path.unlink(missing_ok=True)
 
