@@ -1,6 +1,7 @@
 """`hardware.values_on` changes where a simulation computes its values, and neither these nor virtual times."""
 
 import pickle
+import time
 from concurrent.futures import ProcessPoolExecutor
 
 import psutil
@@ -40,12 +41,13 @@ def test_a_rank_that_waits_keeps_no_threads():
         torch.ones(2**18).exp()
         worker.barrier()
         torch.ones(2**18).exp()
+        time.sleep(0.1)  # the threads that the previous rank has released need a moment to end
         return psutil.Process().num_threads()
 
+    results(count_threads, 1, values_on=8)  # starts the pools of torch and of BLAS, which all ranks share
     before = psutil.Process().num_threads()
-    assert (
-        max(results(count_threads, 4, values_on=8)) < before + 4 + 3 * 7
-    )  # torch has another pool; OpenMP alone would add 4 * 7
+    most_threads = max(results(count_threads, 4, values_on=8))
+    assert most_threads < before + 4 + 3 * 7  # a team of OpenMP for each rank would add 4 * 7
 
 
 def test_computing_values_on_several_threads_changes_no_result():
