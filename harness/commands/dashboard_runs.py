@@ -12,6 +12,7 @@ from pathlib import Path
 from harness.compare.ranking.references import ID, own_id
 from harness.compare.reading.run import Run
 from harness.errors import UserError
+from harness.records.baselines import Reference
 from harness.records.manifest import LABEL
 from harness.records.record import Record
 from harness.records.tracking import WandB
@@ -48,14 +49,14 @@ def find_baselines(tracked: Sequence[Tracked], on_server: Collection[str] = ()) 
     """Map the id of each baseline of the tracked runs to one run that uses it.
 
     A baseline counts only if the server has it (`on_server`), or if it can be uploaded from an offline folder or from
-    its record. Baselines that are tracked runs themselves are left out.
+    a run's files. Baselines that are tracked runs themselves are left out.
     """
     baselines: dict[str, Tracked] = {}
     for job in tracked:
         for baseline_id in _list_baseline_ids(job):
             if baseline_id in baselines:
                 continue
-            if baseline_id in on_server or _has_folder(job.settings, baseline_id) or _find_record(job, baseline_id):
+            if baseline_id in on_server or _has_folder(job.settings, baseline_id) or _read_baseline(job, baseline_id):
                 baselines[baseline_id] = job
     for job in tracked:
         baselines.pop(job.id, None)
@@ -66,7 +67,8 @@ def send_jobs(tracked: Sequence[Tracked], destination: Destination) -> list[str]
     """Upload runs, and return the ids of those that were deleted on the server."""
     present = destination.find_present([job.id for job in tracked])
     for job in tracked:
-        is_lost = not list_offline(job.settings, job.id) and _is_lacking(present, job.id, Record(job.run.directory))
+        record = Record(job.run.directory)
+        is_lost = not list_offline(job.settings, job.id) and _is_lacking(present, job.id, _count_rows(record))
         is_in_other_project = job.settings.mode == "online" and job.is_redirected  # it was logged directly to that one
         if is_lost or is_in_other_project:
             list(revise([_read_revision(job)]))  # running this generator writes an offline folder; its advice is unused
@@ -81,8 +83,8 @@ def restore_baselines(tracked: Sequence[Tracked], destination: Destination) -> d
     present = destination.find_present(sorted(ids))
     baselines = {}
     for baseline_id, job in find_baselines(tracked, present).items():
-        record = _find_record(job, baseline_id)
-        if record and not _has_folder(job.settings, baseline_id) and _is_lacking(present, baseline_id, record):
+        baseline = None if _has_folder(job.settings, baseline_id) else _read_baseline(job, baseline_id)
+        if baseline and _is_lacking(present, baseline_id, len(baseline.rows)):
             write_baselines([_read_revision(job)])
         baselines[baseline_id] = list_offline(job.settings, baseline_id)
     return baselines
@@ -98,23 +100,29 @@ def _has_folder(settings: WandB, baseline_id: str) -> bool:
     return any(is_in_project(settings, folder, baseline_id) for folder in folders(settings, baseline_id))
 
 
-def _find_record(job: Tracked, baseline_id: str) -> Record | None:
-    """Return the record of a run's baseline; None unless `baseline_id` is the one that the run's summary names now."""
+def _read_baseline(job: Tracked, baseline_id: str) -> Reference | None:
+    """Return a run's baseline; None unless `baseline_id` is the one that the run's summary names now."""
     logs_baselines = LABEL in job.run.manifest  # versions that wrote no label also sent no baselines to W&B
     if not logs_baselines or baseline_id != job.run.summary.get(ID):
         return None
-    return find_baseline(Record(job.run.directory))
+    with suppress(UserError):  # its files may be damaged
+        return find_baseline(Record(job.run.directory))
+    return None
 
 
-def _is_lacking(present: Present, run_id: str, record: Record) -> bool:
-    """Return whether the server lacks a run altogether, or has fewer rows than the record of the ended run."""
-    from harness.records.tracking.wandb_runs import MAX_ROWS  # noqa: PLC0415 - imports wandb
-
-    num_rows = 0
+def _count_rows(record: Record) -> int:
+    """Return the number of rows of a run that has ended; 0 for any other."""
     with suppress(UserError):  # its files may be damaged
         if record.summary().get("run/status") != "running":
-            num_rows = min(len(record.rows()), MAX_ROWS)  # W&B may get only this many rows of a longer run
-    return run_id not in present or present[run_id] < num_rows
+            return len(record.rows())
+    return 0
+
+
+def _is_lacking(present: Present, run_id: str, num_rows: int) -> bool:
+    """Return whether the server lacks a run altogether, or some of its rows."""
+    from harness.records.tracking.wandb_runs import MAX_ROWS  # noqa: PLC0415 - imports wandb
+
+    return run_id not in present or present[run_id] < min(num_rows, MAX_ROWS)  # W&B gets no more rows of a longer run
 
 
 def _read_revision(job: Tracked) -> Revision:

@@ -22,7 +22,7 @@ from harness.records.metrics import Row, Summary
 from harness.terminal.caveats import CAVEATS, store_caveats_
 
 BASELINE_JOB_FILE = "baseline_job.json"  # the results of the job that trains a run's baselines, until the sweep ends
-KEPT_BASELINES = "baselines.json"  # the baselines of a run with checkpoints, so that a resume need not train them
+KEPT_BASELINES = "baselines.json"  # the runs that the run is compared with; see `baselines.py`
 PROBES = "probes.jsonl"  # the additional evaluations that have located the target
 USERS = "users.json"  # the users of the data that each rank or client has
 FILES: tuple[str, ...] = ("manifest.json", "summary.json", "history.jsonl", "timeline.pt.trace.json.gz")
@@ -35,7 +35,7 @@ Status = Literal["running", "finished", "failed", "diverged", "interrupted"]
 
 @dataclass(frozen=True)
 class Record:
-    """The files of one run. `manifest`, `summary`, `rows` and `probes` raise `UserError` if their file is unreadable.
+    """The files of one run.
 
     Args:
         directory: the run's folder, which `start` or `refuse` creates.
@@ -125,19 +125,35 @@ class Record:
                 raise
 
     def manifest(self) -> dict[str, Any]:
-        """Return the manifest, as written."""
+        """Return the manifest, as written.
+
+        Raises:
+            UserError: if the manifest cannot be read.
+        """
         return self._read("manifest.json")
 
     def summary(self) -> Summary:
-        """Return the summary, as written."""
+        """Return the summary, as written.
+
+        Raises:
+            UserError: if the summary cannot be read.
+        """
         return self._read("summary.json")
 
     def rows(self) -> list[Row]:
-        """Return the history so far, without a last line that was cut short when the run was killed."""
+        """Return the history so far, without a last line that was cut short when the run was killed.
+
+        Raises:
+            UserError: if the history cannot be read.
+        """
         return self._read_rows(self._path("history.jsonl"))
 
     def probes(self) -> list[Row]:
-        """Return the additional evaluations that located the target, with the keys of `rows`; [] if there are none."""
+        """Return the additional evaluations that located the target, with the keys of `rows`; [] if there are none.
+
+        Raises:
+            UserError: if the probes cannot be read.
+        """
         return self._read_rows(self._path(PROBES))
 
     def _read_rows(self, path: Path) -> list[Row]:

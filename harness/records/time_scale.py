@@ -1,7 +1,8 @@
 """Gives a recorded run the times of another timing of the same training.
 
-A run's files keep its first timing, and so do those of its baseline. If either is timed again, the median counts. So a
-real run's summary has its own timings, and a factor for its baseline: that one's median time over its recorded time.
+A run's files keep its first timing. If it is timed again, the median counts, so its summary lists its timings. The
+summary also has a factor for its baseline: that one's median time over the time in its own folder. The run's copy of
+the baseline, in `baselines.json`, has the median time already.
 """
 
 from collections.abc import Iterable, Mapping

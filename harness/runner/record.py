@@ -26,7 +26,7 @@ from harness.records.outcome import Outcome
 from harness.records.record import Record, Status
 from harness.records.tracker import reporting_errors
 from harness.records.tracking import Tracker
-from harness.records.tracking.wandb_baseline import BaselineTracker, find_record
+from harness.records.tracking.wandb_baseline import BaselineTracker
 from harness.runner.baselines.origin import Origin
 from harness.runner.baselines.references import References
 from harness.runner.evaluation.curves import Curves
@@ -85,12 +85,8 @@ class Recording:
         if references is None or not isinstance(self._tracker, BaselineTracker):
             return
         baseline = references.baseline
-        target = self._setup.settings.target
-        if baseline is None or baseline.extent != "full":  # a partial baseline gives only a throughput
-            self._tracker.set_baseline((), None, target)
-        else:
-            record = find_record(baseline.summary["run/id"], [Path(self._setup.settings.runs_dir)])
-            self._tracker.set_baseline(baseline.rows, record, target, baseline.factor)
+        is_full = baseline is not None and baseline.extent == "full"  # a partial baseline gives only a throughput
+        self._tracker.set_baseline(baseline if is_full else None, self._setup.settings.target)
 
     def keep_results(self, outcome: Outcome, status: Status) -> None:
         """Write the results of a run that has trained, so that they outlast a kill while it is being compared."""

@@ -59,15 +59,17 @@ def run_config(
             references = None
             curves = recording.curves
             try:
-                baselines = find_baselines(setup, progress, curves.folder)  # 3. baselines
+                baselines = find_baselines(setup, progress, curves.folder)  # 3. baselines: find or train, time, store
                 recording.track_baseline(baselines.references)
                 outcome = (train or train_and_evaluate)(setup, info, progress, curves)  # 4 and 5
             except (Exception, KeyboardInterrupt) as failure:
                 outcome = make_failed_outcome(info, failure)
             else:
-                outcome = baselines.compare(outcome, recording.keep_results)
-                add_advice_(outcome, setup, info, baselines.references)
+                outcome = baselines.complete(outcome, recording.keep_results)  # those that need the run's length
+                outcome = baselines.time_again(outcome, recording.keep_results)  # repeats a short real run
+                outcome = baselines.add_speedups(outcome)
                 references = baselines.references
+                add_advice_(outcome, setup, info, references)
             recording.finish(outcome, references)  # 6. record
         return recording.show_summary(outcome, console)
 
@@ -96,7 +98,9 @@ def execute_and_record(
     except (Exception, KeyboardInterrupt) as failure:
         outcome = make_failed_outcome(info, failure)
     else:
-        outcome = baselines.compare(outcome, recording.keep_results)
+        outcome = baselines.complete(outcome, recording.keep_results)
+        outcome = baselines.time_again(outcome, recording.keep_results)
+        outcome = baselines.add_speedups(outcome)
         add_advice_(outcome, setup, info, baselines.references)
     recording.finish(outcome)
     return outcome

@@ -1,11 +1,12 @@
 """Trains the baselines of a real run in another job of its sweep, and gives the run its speedups.
 
-The baseline's job writes `FILE` into the run's folder. Each of the two jobs first writes its results and then looks for
-the other's, so the later one joins them: it adds the speedups to the run's summary. The ending of the sweep cannot do
-that, since it never imports the user's code. It only sends the joined summary to W&B, and deletes the file.
+The baseline's job writes `FILE` into the run's folder. That has the format of `baselines.json`, but another name, since
+the run's job may be writing that file on another node. Each of the two jobs first writes its results and then looks for
+the other's, so the later one joins them: it checks that they belong together, and gives the run its baselines and its
+speedups. The ending of the sweep cannot do that, since it never imports the user's code. It only sends the joined
+summary to W&B, and deletes `FILE`.
 """
 
-import json
 import math
 from contextlib import suppress
 from dataclasses import replace
@@ -23,7 +24,7 @@ from harness.compare.reading.run import Run
 from harness.compare.reading.settings import list_shared_versions
 from harness.compare.reading.versions import PROBLEM_CODE, number_versions
 from harness.errors import UserError
-from harness.records.canonical import to_json
+from harness.records.baselines import add_baselines, read_baselines, write_baselines
 from harness.records.index import RunIndex
 from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
@@ -87,12 +88,9 @@ def train_baselines(config: DictConfig) -> None:
             setup, _ = check_setup(build_setup(config))
         if setup.settings.baseline == "fresh":  # no baseline outlasts its sweep, and the sweep trains it once
             setup = replace(setup, settings=replace(setup.settings, baseline="auto"))
-        references = find_baselines(setup, Progress(Terminal()), None).complete(outcome)
+        references = find_baselines(setup, Progress(Terminal()), None).complete_for_job(outcome)
         content = {"command_id": setup.invocation.sweep.command_id, "problem_id": identify_problem(setup)}
-        for role in ROLES:
-            reference = getattr(references, role)
-            content[role] = reference and vars(reference) | {"setup": None}  # None if this role has no baseline
-        record.attach(FILE, lambda path: path.write_text(to_json(content), encoding="utf-8"))
+        write_baselines(record.directory / FILE, content | {"runs": references.by_role})
         refusal = join_baselines(setup)
     if references.baseline and references.baseline.extent == "none":
         refusal = references.baseline.limit
@@ -103,10 +101,10 @@ def train_baselines(config: DictConfig) -> None:
 def join_baselines(setup: Setup) -> str:
     """Give a run its speedups, if it and its baselines have ended. Return why they do not belong together, or ""."""
     record = Record(setup.invocation.directory)
-    if not is_waiting(record.directory) or not (record.directory / FILE).exists():
+    content = read_baselines(record.directory / FILE)
+    if not content or not is_waiting(record.directory):
         return ""
-    content = json.loads((record.directory / FILE).read_text(encoding="utf-8"))
-    baseline, alone = (content[role] and Reference(**content[role]) for role in ROLES)
+    baseline, alone = map(content["runs"].get, ROLES)
     references = References(baseline, alone, is_tuned=setup.settings.baseline == "tuned")
     difference = _find_difference(record, references, RunIndex(Path(setup.settings.runs_dir)))
     if content["problem_id"] != record.manifest()["problem_id"]:
@@ -121,6 +119,7 @@ def join_baselines(setup: Setup) -> str:
     if baseline and baseline.extent == "none":  # a resume tries again
         outcome.summary[AWAITS_BASELINE] = True
     else:
+        add_baselines(record, references.by_role)
         advise_on_speedup_(outcome.summary, setup, read_info(record), references)
         with (record.directory / LOG).open("a", encoding="utf-8") as log:
             log.write("note: the baseline's job has finished, and summary.json now has the speedups\n")

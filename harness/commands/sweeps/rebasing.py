@@ -1,8 +1,8 @@
 """Writes the speedups of a sweep's comparison into its jobs' records, where each job had used its own baseline.
 
-This replaces `speedup/*` and `stat/efficiency_ratio*`, but not `speedup/self`. A job's own baseline is kept as
-`speedup/own_baseline_id`, and remains a candidate in later comparisons. What a job has printed, and the objective that
-it gave to an optimizer, are against its own baseline.
+This replaces `speedup/*` and `stat/efficiency_ratio*`, but not `speedup/self`. The best baseline is added to the job's
+`baselines.json`. Its own one is kept as `speedup/own_baseline_id`, and remains a candidate in later comparisons. What a
+job has printed, and the objective that it gave to an optimizer, are against its own baseline.
 """
 
 import math
@@ -12,11 +12,12 @@ from contextlib import suppress
 from harness.commands.sweeps.log import LOG
 from harness.commands.workspaces import update_runs
 from harness.compare.ranking.baselines import TUNED, is_speedup
-from harness.compare.ranking.references import ID
+from harness.compare.ranking.references import ID, own_id
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.run import Run
 from harness.compare.text.sentences import counted
 from harness.errors import UserError
+from harness.records.baselines import BEST, Reference, add_baselines, fit_size
 from harness.records.record import BASELINE_JOB_FILE, Record
 from harness.records.time_scale import AWAITS_BASELINE, BEST_FACTOR
 from harness.runner.resume.lock import has_live_holder
@@ -65,9 +66,14 @@ def _has_new_baseline(run: Run, recorded: Run) -> bool:
 
 
 def _rewrite_summary(run: Run, recorded: Run) -> None:
-    """Replace the speedups in a job's summary, and note the change in the job's log."""
+    """Give a job its new baseline and the speedups against it, and note the change in the job's log."""
+    record = Record(run.directory)
+    best = run.baseline
+    if best and best.id not in (run.id, own_id(run)) and best.has_curve:  # an old run's baseline may be gone
+        reference = best.stored or Reference.from_record(Record(best.directory)).apply_timings([best.time_scale])
+        add_baselines(record, {BEST: fit_size(reference)})
     retained = {key: value for key, value in recorded.summary.items() if key in run.summary}  # drops obsolete keys
     new = {key: value for key, value in run.summary.items() if is_speedup(key)}
-    Record(run.directory).finish(retained | new, "finished")
+    record.finish(retained | new, "finished")
     with suppress(OSError), (run.directory / LOG).open("a", encoding="utf-8") as log:
         log.write(f"note: summary.json now has the speedups against the sweep's best baseline, {new[ID]}\n")

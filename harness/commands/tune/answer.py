@@ -26,6 +26,7 @@ from harness.commands.tune.executing import as_overrides
 from harness.commands.tune.study import Winner
 from harness.compare.grouping.statistics import Interval, geometric_mean, ratio, unpaired_ratio
 from harness.compare.verdict.judge import LOST, TIED, UNDECIDED, WON, Times, Verdict, combine_outcomes, judge
+from harness.records.baselines import Reference, add_baselines, fit_size
 from harness.records.judging import judge_crossing
 from harness.records.metrics import Summary, compare
 from harness.records.noise import Noise
@@ -211,14 +212,17 @@ class Contest:
         return entry | {"error": "" if row.summaries else why_not(row)}
 
     def amend_records(self) -> None:
-        """Add to each run's record its speedups over the baseline's run with the same seed."""
+        """Give each run's record the baseline's run with the same seed, and its speedups over that."""
         if self.baseline is None:
             return
-        for row in self.rows:
-            for seed, summary in row.summaries.items():
-                if baseline := self.baseline.summaries.get(seed):
-                    amended = summary | compare(summary, baseline) | {"speedup/baseline_tuned": True}
-                    Record(Path(row.winner.runs[seed].record)).finish(amended, summary["run/status"])
+        for seed in self.baseline.summaries:
+            baseline = fit_size(Reference.from_record(Record(Path(self.baseline.winner.runs[seed].record))))
+            for row in self.rows:
+                if summary := row.summaries.get(seed):
+                    record = Record(Path(row.winner.runs[seed].record))
+                    add_baselines(record, {"baseline": baseline})
+                    speedups = compare(summary, baseline.summary) | {"speedup/baseline_tuned": True}
+                    record.finish(summary | speedups, summary["run/status"])
 
 
 def command(winner: Winner, slurm_overrides: Sequence[str] = ()) -> str:

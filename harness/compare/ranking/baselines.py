@@ -12,8 +12,7 @@ The best setting may miss the target with a run's seed. The run then keeps its o
 target, or if the best value that the run and its baseline both reach is better with the own baseline.
 
 Runs with `baseline=<run id>` keep their baseline. So do searches and ensembles, which are compared with themselves on
-one worker. A baseline whose folder is gone counts as far as the recorded speedups describe it, and only for the
-recorded target.
+one worker.
 """
 
 import math
@@ -30,7 +29,7 @@ from harness.compare.grouping.quantities import quantity, value
 from harness.compare.ranking import timings
 from harness.compare.ranking.candidates import FOUND as FOUND
 from harness.compare.ranking.candidates import is_named, list_sequential_runs
-from harness.compare.ranking.references import ID, own_id, references
+from harness.compare.ranking.references import ID, attach_baselines, own_id
 from harness.compare.ranking.timings import describe_training, get_command, has_timed_baseline
 from harness.compare.reading.labels import in_brackets, list_common_settings
 from harness.compare.reading.run import Run
@@ -112,8 +111,7 @@ def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
 
     A run keeps a baseline that the user has named, and so does an algorithm that is compared with itself.
     """
-    recorded = references(runs)  # the usable baselines as their files have them, by id
-    compared = [timings.apply_timings(run, recorded) for run in runs]
+    compared = attach_baselines(runs)
     baselines = []
     for kind in ("real", "simulated"):
         places_by_machine: dict[str, list[int]] = {}
@@ -122,17 +120,17 @@ def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
                 places_by_machine.setdefault(identify_machine(run), []).append(place)
         for machine, places in places_by_machine.items():
             machine_runs = [compared[place] for place in places]
-            best = _choose_baseline(machine_runs, recorded)
+            best = _choose_baseline(machine_runs)
             if best and len(places_by_machine) > 1:
                 best = _name_machine(replace(best, machine=machine), machine_runs)
-            for place, run in zip(places, _compare_on_machine(machine_runs, best, recorded), strict=True):
+            for place, run in zip(places, _compare_on_machine(machine_runs, best), strict=True):
                 compared[place] = run
             if best and any(best.is_that_of(compared[place]) for place in places):
                 baselines.append(best)
     return _add_caveat_on_machines(compared), baselines
 
 
-def _compare_on_machine(runs: Sequence[Run], best: Baseline | None, recorded: Mapping[str, Run]) -> list[Run]:
+def _compare_on_machine(runs: Sequence[Run], best: Baseline | None) -> list[Run]:
     """Compare runs with `best`. If the machine's speed has changed, no run gets a timing from another command."""
     compared = [_compare_with_best(run.changed(baseline=None), best) for run in runs]
     change = timings.describe_speed_change(compared)
@@ -141,7 +139,7 @@ def _compare_on_machine(runs: Sequence[Run], best: Baseline | None, recorded: Ma
     for place, run in enumerate(compared):
         if run.baseline and has_timed_baseline(run) and get_command(run.baseline) != get_command(run):
             jobs = [other for other in runs if get_command(other) == get_command(run)]
-            compared[place] = _compare_with_best(runs[place].changed(baseline=None), _choose_baseline(jobs, recorded))
+            compared[place] = _compare_with_best(runs[place].changed(baseline=None), _choose_baseline(jobs))
     return [run.changed(summary={**run.summary, SPEED_CHANGE: change}) for run in compared]
 
 
@@ -285,11 +283,11 @@ def _take_longest(runs: Sequence[Run]) -> list[Run]:
     return [run for run in runs if run.summary.get("progress/sample", 0) == most]
 
 
-def _choose_baseline(runs: Sequence[Run], recorded: Mapping[str, Run]) -> Baseline | None:
+def _choose_baseline(runs: Sequence[Run]) -> Baseline | None:
     """Return the best sequential setting among some runs and their baselines; None if there is none."""
     runs = [run for run in runs if not is_its_own_measure(run) and LIMIT not in run.summary]
     runs_by_setting: dict[tuple, list[Run]] = {}
-    for run in number_versions(complete_runs(list_sequential_runs(runs, recorded))):
+    for run in number_versions(complete_runs(list_sequential_runs(runs))):
         runs_by_setting.setdefault(_identify_setting(run), []).append(run)
     local_names = set()
     for (name, _), setting_runs in runs_by_setting.items():
@@ -368,7 +366,7 @@ def _rate_time(run: Run) -> tuple[bool, bool]:
 
 def _measure_gap(cell: Cell, time_s: float) -> float:
     """Return by how much a setting's longest runs miss the target at best, within a time; infinite if unknown."""
-    with suppress(UserError):  # a baseline whose folder is gone has no curve
+    with suppress(UserError):  # a history may be damaged
         smallest_gaps = []
         for run in _take_longest(cell.runs):
             target = Target(0.0) if run.target.level is None else run.target  # without a target, the lowest loss counts

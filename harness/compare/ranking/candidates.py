@@ -1,11 +1,9 @@
 """Lists the sequential runs that compete for the best baseline of a machine. `baselines.py` picks the winner.
 
-The candidates are the compared runs and their baselines. A run can have two baselines. The original one
-(`Run.own_baseline`) is the one that it had when it ended. The present one (`Run.baseline`) is the one that its recorded
-speedups are against. They differ if the run's sweep has found a better baseline afterwards.
+The candidates are the compared runs and their baselines. `references.py` explains a run's "original" and "present" one.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 from harness.compare.grouping.machines import identify_machine
 from harness.compare.ranking.timings import get_command
@@ -17,13 +15,12 @@ from harness.terminal.caveats import has_invalid_time
 FOUND = ("auto", "fresh", "full", "tuned", "none")
 
 
-def list_sequential_runs(runs: Sequence[Run], recorded: Mapping[str, Run]) -> list[Run]:
+def list_sequential_runs(runs: Sequence[Run]) -> list[Run]:
     """Return the sequential runs among `runs` and their baselines, without those whose time is invalid.
 
-    Only those of `runs` count whose ids are in `recorded`, which holds the runs that are usable as baselines. A stored
-    baseline is listed once for each command that has timed it, since each command has measured its own time.
+    A stored baseline is listed once for each command that has timed it, since each command has measured its own time.
     """
-    candidates: list[Run | None] = [run for run in runs if run.id in recorded]
+    candidates: list[Run | None] = [run for run in runs if run.is_usable_as_baseline]
     for run in runs:
         candidates += _list_competing_baselines(run)
     by_id_and_command: dict[tuple, Run] = {}

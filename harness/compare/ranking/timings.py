@@ -1,26 +1,17 @@
-"""Gives the runs of a table and their baselines the times that their commands have measured.
+"""Tells which command has timed a run or a baseline, and whether the machine's speed has changed between commands.
 
 A run counts with its own time, or with the median of its repetitions. One stored baseline has a timing from each
 command that has used it. A run of release 0.13 or earlier has only its first time, and a factor that gives its speedup.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from itertools import permutations
 from typing import Any
 
-from harness.compare.ranking.references import ID, own_id
 from harness.compare.reading.labels import in_brackets, split_settings
 from harness.compare.reading.run import Run
 from harness.compare.reading.settings import ClassName
-from harness.records.time_scale import (
-    BEST_FACTOR,
-    COMMAND_ID,
-    RECORD_AGE,
-    TIMING_FACTOR,
-    find_median_factor,
-    get_factor,
-)
-from harness.terminal.speedup import AGE
+from harness.records.time_scale import BEST_FACTOR, COMMAND_ID, TIMING_FACTOR, find_median_factor
 
 CHANGED = 1.15  # timings of one step that differ by more than this factor get a caveat
 SIMILAR = 2.0  # first steps are slower, so one command's timings are compared only if their lengths are this similar
@@ -30,32 +21,11 @@ _TRAINING = ("algorithm.", "loader.num_workers", "hardware.simd", "hardware.tf32
 _FREE = ("algorithm.learning_rate", "algorithm.schedule")  # these settings do not change what a step costs
 
 
-def apply_timings(run: Run, recorded: Mapping[str, Run]) -> Run:
-    """Return a run with its median time, and with both of its baselines at the times that its command has measured.
-
-    Args:
-        recorded: the baselines as their files have them, by id. `candidates.py` explains "original" and "present".
-    """
-    original = recorded.get(own_id(run) or "")
-    present = recorded.get(run.summary.get(ID, ""))
-    ends_at_target = _TARGET_RATE in run.summary and _TARGET_RATE in (original or run).summary
-    is_timed_in_part = ends_at_target and not run.has_chosen_target  # then only the times to the target are scaled
-    run = run.scale_times(find_median_factor(run.summary), "target/" if is_timed_in_part else "")
-    return run.changed(own_baseline=_time_baseline(original, run), baseline=_time_baseline(present, run))
-
-
-def _time_baseline(baseline: Run | None, run: Run) -> Run | None:
-    """Return a baseline with the timing, the age and the disturbance that a run has recorded for it."""
-    if baseline is None or (run.summary.get("time/clock") == "virtual" and not has_timed_baseline(run)):
-        return baseline
-    factor = get_factor(run.summary, baseline.id)
-    if factor:
-        baseline = baseline.scale_times(factor)
-    summary = {**baseline.summary, COMMAND_ID: get_command(run)}
-    for key, key_in_run in ((RECORD_AGE, AGE), ("perf/disturbed_frac", "speedup/baseline_disturbed_frac")):
-        if baseline.id == run.summary[ID] and key_in_run in run.summary:
-            summary[key] = run.summary[key_in_run]
-    return baseline.changed(summary=summary)
+def apply_median(run: Run, baseline: Run | None) -> Run:
+    """Return a run with the median of its timings. If it was repeated only up to its target, only that time changes."""
+    ends_at_target = _TARGET_RATE in run.summary and _TARGET_RATE in (baseline or run).summary
+    is_timed_in_part = ends_at_target and not run.has_chosen_target
+    return run.scale_times(find_median_factor(run.summary), "target/" if is_timed_in_part else "")
 
 
 def has_timed_baseline(run: Run) -> bool:

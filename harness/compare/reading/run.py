@@ -11,7 +11,9 @@ from typing import Any
 from harness.compare.reading.labels import in_brackets, labelled, split_settings
 from harness.compare.reading.settings import VERSIONS, WORKERS, belongs_to_problem, list_settings
 from harness.errors import UserError
+from harness.records.baselines import Reference
 from harness.records.canonical import digest, find_class_name
+from harness.records.metrics import compare_at_target
 from harness.records.record import Record
 from harness.records.time_scale import scale_rows, scale_times
 from harness.target import BLEW_UP, Target, has_blown_up, in_order
@@ -36,6 +38,7 @@ class Run:
         own_baseline: the baseline that the run had when it ended, once `baselines.shared` has found it.
         time_scale: the timing that counts in a table, divided by the recorded one; see `ranking/timings.py`.
         roles: one of `ROLES` for each setting that varies among the runs that were read together.
+        stored: for a baseline that the run in `directory` holds, its entry in `baselines.json`.
         target_reason: for a run without a target, why its table has put one into `summary`, or why it has not.
     """
 
@@ -48,17 +51,36 @@ class Run:
     own_baseline: "Run | None" = field(default=None, repr=False, compare=False)
     time_scale: float = field(default=1.0, kw_only=True)
     roles: Mapping[str, str] = field(default_factory=dict, kw_only=True, repr=False)
+    stored: Reference | None = field(default=None, kw_only=True, repr=False, compare=False)
     target_reason: str = field(default="", kw_only=True, repr=False)
 
     @cached_property
     def rows(self) -> list[dict[str, Any]]:
-        """The rows of `history.jsonl`, read at first use."""
+        """The rows of `history.jsonl`, read at first use. A `stored` baseline has its probes among them."""
+        if self.stored:
+            return list(self.stored.rows)
         return scale_rows(Record(self.directory).rows(), self.time_scale)
 
     @cached_property
     def evaluations(self) -> list[Mapping[str, Any]]:
         """The rows together with the probes, which are the extra evaluations that located the target."""
-        return in_order(self.rows, scale_rows(Record(self.directory).probes(), self.time_scale))
+        probes = [] if self.stored else Record(self.directory).probes()
+        return in_order(self.rows, scale_rows(probes, self.time_scale))
+
+    @property
+    def has_curve(self) -> bool:
+        """Whether the run's evaluations can be read, and have the metric of its target."""
+        with suppress(UserError):
+            return any(self.target.metric in row for row in self.evaluations)
+        return False
+
+    @property
+    def is_usable_as_baseline(self) -> bool:
+        """Whether the run finished and has the numbers that speedups need, as a comparison with itself shows."""
+        try:
+            return self.status == "finished" and "speedup/throughput" in compare_at_target(self.summary, self.summary)
+        except (ArithmeticError, LookupError, TypeError):
+            return False
 
     def scale_times(self, time_scale: float, prefix: str = "") -> "Run":
         """Return the run with its times at this `time_scale`. In the summary, only keys with `prefix` are scaled."""

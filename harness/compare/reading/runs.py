@@ -80,8 +80,12 @@ def read_run(directory: Path) -> Run | Skipped:
     reason = _explain_refusal(run)
     if reason:
         return Skipped(directory, reason)
-    manifest = normalize_manifest(run.manifest) | {"versions": find_versions(run.manifest)}
-    return replace(run, manifest=manifest, summary=judge_crossing(record, restore_baseline_times(run.summary)))
+    return normalize_run(replace(run, summary=judge_crossing(record, restore_baseline_times(run.summary))))
+
+
+def normalize_run(run: Run) -> Run:
+    """Return a run whose manifest has today's format."""
+    return replace(run, manifest=normalize_manifest(run.manifest) | {"versions": find_versions(run.manifest)})
 
 
 def complete_runs(runs: Sequence[Run]) -> list[Run]:

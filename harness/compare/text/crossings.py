@@ -9,17 +9,19 @@ from harness.compare.reading.settings import COLUMNS
 from harness.compare.text.sentences import ONE_WORKER, describe_ratios, join_clauses, join_words
 from harness.compare.verdict.contests import Contest
 from harness.compare.verdict.judge import LOST, TIED, UNDECIDED, WON
-from harness.compare.verdict.rivalries import STALLED, STOPPED, Meeting, list_rivalries, meet_baseline
+from harness.compare.verdict.rivalries import GONE, STALLED, STOPPED, Meeting, list_rivalries, meet_baseline
 
 LISTED = 3  # the most values that a sentence lists
 # The words for outcomes without a winner. `_OPEN` is for later clauses, and `_OPEN_AT_FIRST` names both sides in {}.
 _OPEN = {TIED: "they tie", UNDECIDED: "their order is undecided", STOPPED: "a run stopped too early to tell"}
 _OPEN[STALLED] = "the baseline has stalled short of the target"
+_OPEN[GONE] = "the baseline has no curve in these folders"
 _OPEN_AT_FIRST = {
     TIED: "{} tie",
     UNDECIDED: "the order of {} is undecided",
     STOPPED: "a run stopped too early to rank {}",
     STALLED: "the baseline has stalled short of the target, which leaves the order of {} open",
+    GONE: "the baseline has no curve in these folders, which leaves the order of {} open",
 }
 
 

@@ -7,7 +7,7 @@ from harness.compare.ranking.lines import Line
 from harness.compare.ranking.rows import Table
 from harness.compare.text.sentences import deciding_sentence, describe_wait
 from harness.compare.verdict.contests import KINDS, Contest, list_races, list_reported_contests
-from harness.compare.verdict.duels import judge_stopped_baseline
+from harness.compare.verdict.duels import is_baseline_gone, judge_stopped_baseline
 from harness.compare.verdict.more_seeds import count_needed_seeds, plan_more_seeds
 from harness.environment.sizes import MOST_SEEDS
 from harness.records.trend import Trend
@@ -52,9 +52,9 @@ def _ask_for_seeds(contests: Sequence[Contest]) -> str:
 
 
 def _ask_for_better_baseline(contests: Sequence[Contest]) -> str:
-    """Return advice if a contest is open because its sequential baseline stopped too early; else ""."""
+    """Return advice if a contest is open because its sequential baseline stopped too early or is gone; else ""."""
     for contest in contests:
-        # In a duel, no `rival` means the baseline, and no `verdict` means that it stopped too early to have lost.
+        # In a duel, no `rival` means the baseline, and no `verdict` means that it has neither a time nor lost.
         if any(duel.rival is None and duel.verdict is None for duel in contest.result.duels):
             return _advise_on_baseline(contest.finishers[0])
     return ""
@@ -62,6 +62,8 @@ def _ask_for_better_baseline(contests: Sequence[Contest]) -> str:
 
 def _advise_on_baseline(leader: Line) -> str:
     """Return why the baseline of a leader has no time to the target, and what would give it one."""
+    if is_baseline_gone(leader):
+        return "the baseline's curve is missing: put the folder baselines of the runs' runs_dir beside these runs"
     trend = judge_stopped_baseline(leader)
     if trend == Trend.PROMISING:
         fix = "repeat the runs with a larger budget, such as budget.epochs=null budget.until_target=true"

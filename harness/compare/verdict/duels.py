@@ -74,12 +74,21 @@ def find_baseline_time(line: Line) -> float:
     return geometric_mean([times_s]).value
 
 
-def has_baseline_stopped(line: Line) -> bool:
-    """Return whether the budget of a cell's baseline ended before the cell reached the target.
+def is_baseline_open(line: Line) -> bool:
+    """Return whether a cell's baseline cannot be ranked: it is gone, or it stopped before the cell reached the target.
 
     A baseline that was only meant to give a throughput, which `LIMIT` in the run's summary says, does not count.
     """
-    return bool(_list_stopped_baselines(line))
+    return is_baseline_gone(line) or bool(_list_stopped_baselines(line))
+
+
+def is_baseline_gone(line: Line) -> bool:
+    """Return whether a cell had a baseline whose curve would be needed for the table's target, but cannot be found."""
+    for run in line.cell.runs:
+        needs_curve = ID in run.summary and LIMIT not in run.summary and (run.is_retargeted or run.has_chosen_target)
+        if needs_curve and not any(baseline.has_curve for baseline in (run.baseline, run.own_baseline) if baseline):
+            return True
+    return False
 
 
 def judge_stopped_baseline(line: Line) -> Trend:
@@ -88,7 +97,7 @@ def judge_stopped_baseline(line: Line) -> Trend:
     for baseline in _list_stopped_baselines(line):
         try:
             trends.append(judge_trend(baseline.evaluations, baseline.target))
-        except UserError:  # a baseline whose folder is gone has no curve
+        except UserError:  # a history may be damaged
             trends.append(Trend.PROMISING)
     return median_low(trends or [Trend.PROMISING])
 

@@ -17,7 +17,7 @@ class Duel:
 
     Args:
         rival: the other competitor; None for the sequential baseline.
-        verdict: the judge's verdict; None if the rival stopped too early to have lost.
+        verdict: the judge's verdict; None if the rival stopped too early to have lost, or is a baseline that is gone.
         is_variant: whether both are the winning algorithm with different settings, so that the duel decides nothing.
     """
 

@@ -11,20 +11,21 @@ from typing import NamedTuple
 from harness.compare.grouping.statistics import Interval
 from harness.compare.ranking.lines import Line
 from harness.compare.verdict.contests import Contest
-from harness.compare.verdict.duels import collect_times, judge_lines, judge_stopped_baseline
+from harness.compare.verdict.duels import collect_times, is_baseline_gone, judge_lines, judge_stopped_baseline
 from harness.compare.verdict.judge import LOST, WON, combine_outcomes
 from harness.compare.verdict.undecided import undecided
 from harness.records.trend import Trend
 
 STOPPED = "stopped"  # the outcome if a run stopped too early to have lost
 STALLED = "stalled"  # the same if that run is the baseline, and its curve does not lead to the target
+GONE = "gone"  # the outcome if the baseline's curve cannot be found
 
 
 class Meeting(NamedTuple):
     """How one side has done against the other under one condition.
 
     Args:
-        outcome: one of the judge's outcomes, or `STOPPED`; "" if neither side has a result.
+        outcome: one of the judge's outcomes, or one of the three above; "" if neither side has a result.
         lead: the slower side's time divided by the faster one's, if one has won and both have a time.
     """
 
@@ -92,7 +93,9 @@ def meet_baseline(contest: Contest) -> Meeting:
         lead = duel.verdict.lead if duel and duel.verdict else None
         return Meeting(contest, STOPPED if result.has_stopped_rival else result.outcome, lead)
     for duel in result.duels:
-        if duel.rival is None and duel.verdict is None:  # the rival is the baseline, and it stopped too early
+        if duel.rival is None and duel.verdict is None:  # the rival is the baseline, and it has no time
+            if is_baseline_gone(contest.finishers[0]):
+                return Meeting(contest, GONE)
             is_promising = judge_stopped_baseline(contest.finishers[0]) == Trend.PROMISING
             return Meeting(contest, STOPPED if is_promising else STALLED)
         if duel.rival is None and duel.verdict:

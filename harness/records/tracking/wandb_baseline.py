@@ -8,25 +8,26 @@ import logging
 import os
 import shlex
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import fields, replace
 from datetime import datetime, timedelta
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from typing_extensions import override
 
 from harness.environment.claims import claim
 from harness.environment.working_directory import typed_in
 from harness.errors import UserError
-from harness.records.index import BASELINES, RunIndex
+from harness.records.baselines import Reference, find_stored
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
+from harness.records.old_baselines import read_old_baseline
 from harness.records.record import Record
 from harness.records.speedup import Speedup
-from harness.records.time_scale import ID, find_median_factor, get_factor, scale_rows, scale_times
+from harness.records.time_scale import ID, RECORD_AGE, find_median_factor, scale_rows
 from harness.records.tracker import Tracker
 from harness.records.tracking.wandb_content import BASELINE_JOB, COMPARED_UP_TO, POSITION, running_summary
 from harness.records.tracking.wandb_offline import (
@@ -50,60 +51,38 @@ SECOND = timedelta(seconds=1)
 REFIT_GROWTH = 1.05  # a running run is fitted again once its samples have grown by this factor
 
 
-class History(NamedTuple):
-    """The summary of a run, and its rows and probes in the order of their samples."""
-
-    summary: Summary
-    evaluations: Sequence[Row]
-
-
 def read_info(record: Record) -> RunInfo:
     """Return the identity of a recorded run.
 
     Raises:
         UserError: if its manifest cannot be read.
     """
-    manifest = {"group": None, "working_git": {}} | record.manifest()
-    stored = {field.name: manifest[field.name] for field in fields(RunInfo) if field.name in manifest}
-    return RunInfo(clock_kind=manifest["clock"], folder=record.directory, **stored)
+    return _identify_run(record.manifest(), record.directory)
 
 
-def read_evaluations(record: Record) -> list[Row]:
-    """Return the rows and the probes of a recorded run, in the order of their samples."""
-    return in_order(record.rows(), record.probes())
+def _identify_run(manifest: Mapping[str, Any], folder: Path | None) -> RunInfo:
+    entries = {"group": None, "working_git": {}, **manifest}
+    stored = {field.name: entries[field.name] for field in fields(RunInfo) if field.name in entries}
+    return RunInfo(clock_kind=manifest["clock"], folder=folder, **stored)
 
 
-def find_record(baseline_id: str, roots: Iterable[Path]) -> Record | None:
-    """Return a baseline's record, trying each of `roots` as its `runs_dir`; None if it is gone."""
-    for root in roots:
-        with suppress(OSError, UserError):
-            record = Record(root / BASELINES / baseline_id)
-            if not record.directory.is_dir():
-                record = RunIndex(root).get(baseline_id) or record
-            if record.manifest().get("id") == baseline_id:
-                return record
-    return None
+def find_baseline(record: Record) -> Reference | None:
+    """Return the baseline that a run's summary names; None if it is partial or gone, or is the run itself.
 
-
-def find_baseline(record: Record) -> Record | None:
-    """Return the record of a run's baseline; None if it has none or only a partial one, or is its own baseline."""
+    Raises:
+        UserError: if the files of either cannot be read.
+    """
     summary = record.summary()
     baseline_id = summary.get(ID)
     if not baseline_id or baseline_id == summary.get("run/id") or "speedup/baseline_extent" in summary:
         return None
-    runs_dir = Path(record.manifest()["config"].get("runs_dir", "runs"))
-    return find_record(baseline_id, [*record.directory.resolve().parents, runs_dir])
+    return find_stored(record, baseline_id) or read_old_baseline(record, baseline_id)
 
 
-def scale_baseline(evaluations: Sequence[Row], summary: Summary) -> list[Row]:
-    """Return the recorded evaluations of a baseline, with their times scaled by the factor in a run's summary."""
-    return scale_rows(evaluations, get_factor(summary, summary.get(ID)) or 1.0)
-
-
-def add_points(rows: Sequence[Row], probes: Sequence[Row], summary: Summary, baseline: Sequence[Row]) -> list[Row]:
-    """Return a run's rows with the values of the two curves added. `baseline` has the baseline's evaluations."""
+def add_points(rows: Sequence[Row], probes: Sequence[Row], summary: Summary, baseline: Reference | None) -> list[Row]:
+    """Return a run's rows with the values of the two curves added."""
     evaluations = scale_rows(in_order(rows, probes), find_median_factor(summary))
-    points = Speedup(History(summary, evaluations), History({}, baseline)).list_points()
+    points = Speedup(Reference(evaluations, summary), baseline or Reference([], {})).list_points()
     extended = []
     for row in rows:
         epoch = row.get("progress/epoch", 0)
@@ -115,33 +94,28 @@ def add_points(rows: Sequence[Row], probes: Sequence[Row], summary: Summary, bas
     return extended
 
 
-def write_baseline(settings: "WandB", baseline: Record, evaluations: Sequence[Row], before: datetime) -> list[Path]:
+def write_baseline(settings: "WandB", baseline: Reference, before: datetime) -> list[Path]:
     """Write a baseline as an offline run, unless the server has it. Return its folders that wait for their upload.
 
     Args:
         settings: the W&B settings of a run that has this baseline.
-        evaluations: the baseline's evaluations, at the speed that this run has measured.
         before: when that run began. The baseline's folder gets an earlier time, since `wandb leet` opens the newest.
 
     Raises:
         OSError: if the folder cannot be written.
-        UserError: if the baseline's files cannot be read.
     """
     settings = replace(settings, id=None, name=None, notes=None, group=None, tags=[])
-    info = replace(read_info(baseline), kind=BASELINE_JOB, group=None)
-    summary = baseline.summary()
-    recorded = read_evaluations(baseline)
-    if evaluations and recorded and recorded[-1]["time/run_s"]:  # scale the summary like the evaluations
-        summary = scale_times(summary, evaluations[-1]["time/run_s"] / recorded[-1]["time/run_s"])
+    info = replace(_identify_run(baseline.manifest, None), kind=BASELINE_JOB, group=None)
+    summary = {key: value for key, value in baseline.summary.items() if key != RECORD_AGE}
     with claim(f"W&B run {info.id}"):
         if not any(is_in_project(settings, folder, info.id) for folder in folders(settings, info.id)):
-            _write_folder(settings, info, History(summary, evaluations), before.astimezone() - SECOND)
-        elif evaluations != recorded and any(is_baseline(folder, info.id) for folder in unsent(settings, info.id)):
-            OfflineRun(settings, info, before).write(evaluations, summary, exit_code=0)  # with the new times
+            _write_folder(settings, info, Reference(baseline.rows, summary), before.astimezone() - SECOND)
+        elif baseline.factor != 1 and any(is_baseline(folder, info.id) for folder in unsent(settings, info.id)):
+            OfflineRun(settings, info, before).write(baseline.rows, summary, exit_code=0)  # with the new times
     return [folder for folder in unsent(settings, info.id) if is_in_project(settings, folder, info.id)]
 
 
-def _write_folder(settings: "WandB", info: RunInfo, baseline: History, started: datetime) -> None:
+def _write_folder(settings: "WandB", info: RunInfo, baseline: Reference, started: datetime) -> None:
     """Write the folder under another name first, so that nobody finds a part of it."""
     home = Path(settings.directory, "wandb").absolute()
     home.mkdir(parents=True, exist_ok=True)
@@ -149,7 +123,7 @@ def _write_folder(settings: "WandB", info: RunInfo, baseline: History, started: 
         started -= SECOND
     with TemporaryDirectory(prefix=".", dir=home) as aside:
         draft = OfflineRun(replace(settings, directory=aside), info, started)
-        draft.write(baseline.evaluations, baseline.summary, exit_code=0)
+        draft.write(baseline.rows, baseline.summary, exit_code=0)
         (folder,) = draft.parts()
         folder.rename(home / folder.name)
 
@@ -176,13 +150,11 @@ class BaselineTracker(Tracker):
         self._info = info
         self._started = started
         self._upload = upload
-        self._recorded: Sequence[Row] = ()  # the baseline's evaluations, with their recorded times
-        self._evaluations: Sequence[Row] = ()  # the same, at the speed that this run has measured
         self._target = Target(None)
         self._rows: list[Row] = []  # the run's own rows so far
         self._fitted_up_to = 0  # the run's samples at the last fit of the curves
         self._has_ended = False
-        self._baseline: Record | None = None
+        self._baseline: Reference | None = None
         self._baseline_folders: list[Path] = []  # those that were not uploaded when the baseline was written
 
     @property
@@ -194,20 +166,10 @@ class BaselineTracker(Tracker):
             return hint
         return f"{hint}{' ' if UPLOAD in hint else UPLOAD}{shlex.join(waiting)}"
 
-    def set_baseline(
-        self, evaluations: Sequence[Row], record: Record | None, target: Target, factor: float = 1.0
-    ) -> None:
-        """Compare the run with a baseline. Call this before the first row, or after the last one is logged.
-
-        Args:
-            evaluations: the baseline's recorded rows and probes; empty if the run has no full baseline.
-            record: the baseline's files; None if they are gone, so that it gets no run of its own.
-            factor: this command's timing of the baseline, divided by the recorded one.
-        """
-        self._recorded = evaluations
-        self._evaluations = scale_rows(evaluations, factor)
+    def set_baseline(self, baseline: Reference | None, target: Target) -> None:
+        """Compare the run with a full baseline, or with none. Call this before the first row, or after the last."""
+        self._baseline = baseline
         self._target = target
-        self._baseline = record
         if not self._rows:  # otherwise `finish` does this
             self._write_baseline()
             self._upload_waiting()
@@ -219,7 +181,7 @@ class BaselineTracker(Tracker):
 
     def extend_curves(self) -> None:
         """Report the points that later rows cannot move. Call this when the run's folder has its probes so far."""
-        if self._evaluations and self._rows and self._rows[-1][POSITION] > REFIT_GROWTH * self._fitted_up_to:
+        if self._baseline and self._rows and self._rows[-1][POSITION] > REFIT_GROWTH * self._fitted_up_to:
             self._fitted_up_to = self._rows[-1][POSITION]
             self._send_points(running_summary(self._info))
 
@@ -236,7 +198,6 @@ class BaselineTracker(Tracker):
     def finish(self, summary: Summary, exit_code: int, tags: Sequence[str] = ()) -> None:
         if self._has_ended:
             return
-        self._evaluations = scale_baseline(self._recorded, summary)
         self._has_ended = True
         try:
             self._send_points(summary)
@@ -251,16 +212,16 @@ class BaselineTracker(Tracker):
             with suppress(UserError):
                 probes = Record(self._info.folder).probes()
         summary = summary | self._target.summary([])  # this adds the target's metric
-        self._tracker.replace_rows(add_points(self._rows, probes, summary, self._evaluations))
+        self._tracker.replace_rows(add_points(self._rows, probes, summary, self._baseline))
 
     def _write_baseline(self) -> None:
         self._baseline_folders = []
-        if self._baseline is None:
+        if self._baseline is None or not self._baseline.manifest:
             return
         earlier = folders(self._settings, self._settings.run_id(self._info.id))  # a resumed run began earlier
         began = read_start(earlier[0]) if earlier else self._started
         try:
-            self._baseline_folders = write_baseline(self._settings, self._baseline, self._evaluations, began)
+            self._baseline_folders = write_baseline(self._settings, self._baseline, began)
         except (OSError, UserError, KeyError) as error:
             logger.warning("W&B does not get the baseline's curve: %s", error)
 

@@ -16,20 +16,14 @@ from typing import Any, Self
 
 from harness.environment.working_directory import typed_in
 from harness.errors import UserError, unwritable
+from harness.records.baselines import Reference
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row
 from harness.records.record import Record
 from harness.records.time_scale import OWN_ID
 from harness.records.tracker import exit_code_of
 from harness.records.tracking import WandB
-from harness.records.tracking.wandb_baseline import (
-    add_points,
-    find_baseline,
-    read_evaluations,
-    read_info,
-    scale_baseline,
-    write_baseline,
-)
+from harness.records.tracking.wandb_baseline import add_points, find_baseline, read_info, write_baseline
 from harness.records.tracking.wandb_content import COMPARED_UP_TO, Axes
 from harness.records.tracking.wandb_offline import OfflineRun, folders, mark_latest, unsent
 from harness.records.tracking.wandb_sync import sync_folders
@@ -44,7 +38,7 @@ class Revision:
         removed: is ignored, since the run on W&B loses every key that `summary` lacks.
         rows: the run's history, with its points against the baseline. Without any rows, W&B keeps those that it has.
         started: when the run began.
-        baseline: the files of the full baseline that `summary` names, or None.
+        baseline: the full baseline that `summary` names, or None.
     """
 
     settings: WandB
@@ -53,7 +47,7 @@ class Revision:
     removed: Sequence[str] = ()
     rows: Sequence[Row] = ()
     started: datetime = field(default_factory=datetime.now)
-    baseline: Record | None = None
+    baseline: Reference | None = None
 
     @classmethod
     def from_record(cls, settings: WandB, record: Record) -> Self:
@@ -66,7 +60,7 @@ class Revision:
         rows = record.rows()
         baseline = find_baseline(record)
         if baseline is not None:
-            rows = add_points(rows, record.probes(), summary, scale_baseline(read_evaluations(baseline), summary))
+            rows = add_points(rows, record.probes(), summary, baseline)
         started = datetime.fromisoformat(record.manifest().get("created", datetime.now().isoformat()))
         return cls(settings, read_info(record), summary, rows=rows, started=started, baseline=baseline)
 
@@ -120,9 +114,8 @@ def write_baselines(revisions: Sequence[Revision]) -> list[Path]:
     for revision in revisions:
         if revision.baseline is None:
             continue
-        evaluations = scale_baseline(read_evaluations(revision.baseline), dict(revision.summary))
         try:
-            parts = write_baseline(revision.settings, revision.baseline, evaluations, revision.started)
+            parts = write_baseline(revision.settings, revision.baseline, revision.started)
         except OSError as error:
             raise UserError(unwritable(Path(revision.settings.directory, "wandb"), error)) from error
         if revision.settings.mode == "online":

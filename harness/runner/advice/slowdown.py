@@ -65,12 +65,12 @@ def explain_slowdown(setup: Setup, summary: Summary, references: References) -> 
         return {}
     target = setup.settings.target
     summary = scale_times(summary, find_median_factor(summary))
-    baseline = references.baseline.scale_to_median().retarget(target).summary
+    baseline = references.baseline.retarget(target).summary
     alone = summary  # a run with one worker and its servers has no other run to compare with
     if setup.num_workers > 1:
         if not references.alone or not references.alone.rows:
             return {}
-        alone = references.alone.scale_to_median().retarget(target).summary
+        alone = references.alone.retarget(target).summary
     has_lost = is_slower(summary, baseline)
     if not (has_lost and summary.get("perf/samples_per_s") and alone.get("perf/samples_per_s")):
         return {}

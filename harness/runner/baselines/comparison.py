@@ -7,13 +7,19 @@ from typing import Any
 
 from harness.errors import TwinclockError, Unexpected
 from harness.records.index import RunIndex
-from harness.records.metrics import Summary
+from harness.records.metrics import RANGE_KEYS, Summary
 from harness.records.outcome import Outcome
 from harness.records.record import Status
 from harness.records.time_scale import AWAITS_BASELINE, COMMAND_ID
 from harness.runner.baselines.kept import KeptBaselines
 from harness.runner.baselines.references import Reference, References
-from harness.runner.baselines.retiming import CommandTimings, summarize_margins, summarize_timings, time_short_run
+from harness.runner.baselines.retiming import (
+    CommandTimings,
+    find_short_span,
+    summarize_margins,
+    summarize_timings,
+    time_short_run,
+)
 from harness.runner.baselines.search import confirm_references, find_references, find_stored_references
 from harness.runner.baselines.setups import FOUND, make_sequential_baseline, match_run_length
 from harness.runner.baselines.tuned import tune_baseline_once
@@ -31,10 +37,10 @@ _AWAITED = References(baseline=_UNFINISHED, alone=Reference(rows=[], summary={})
 
 @dataclass
 class Baselines:
-    """The baselines of one run. `prepare` is called before the run, and `compare` after it.
+    """The baselines of one run. `run_config` shows the order in which the methods are called.
 
     Args:
-        kept: the baselines that are stored in the run's folder for a resume.
+        kept: stores the baselines in the run's folder, as soon as they are known.
         tuned: the sequential run of `baseline=tuned`.
         timings: times the baselines of a real run; None on a virtual clock, whose times repeat exactly.
         references: the baselines' results; None as long as there are none.
@@ -51,7 +57,7 @@ class Baselines:
     def prepare(self) -> None:
         """Find or train the baselines, and time them.
 
-        The baselines of a run that may end early depend on its length, so `compare` trains them. Here, only those
+        The baselines of a run that may end early depend on its length, so `complete` trains them. Here, only those
         that the index has already are timed, and only if the run's folder has not kept a baseline for a resume.
         """
         setup = self.setup
@@ -64,20 +70,16 @@ class Baselines:
             for role, reference in stored.list_trained():
                 self.timings.add_timings(reference, role)
 
-    def compare(self, outcome: Outcome, keep: Keep) -> Outcome:
-        """Return the outcome with its speedups, unless it blew up. A failure in here does not lose the run's results.
+    def complete(self, outcome: Outcome, keep: Keep) -> Outcome:
+        """Train the baselines that had to wait for the run's end, and return the outcome with any failure in that.
 
         Args:
-            keep: writes the results so far. The run is "running" while its baselines may still have to be trained,
-                so that a resume trains those that are missing. It is "finished" before its timings are repeated.
+            keep: writes the results so far. The run stays "running", so that a resume trains the missing baselines.
         """
-        if outcome.failure is not None:
-            return outcome
-        if BLEW_UP in outcome.summary:
+        if BLEW_UP in outcome.summary and outcome.failure is None:  # such a run has no speedup
             self.references = None
             return outcome
-        if _awaits_job(self.setup):
-            outcome.summary.update(_AWAITED.compare(outcome, target_loss=None) | {AWAITS_BASELINE: True})
+        if outcome.failure is not None or _awaits_job(self.setup):
             return outcome
         try:
             if self.setup.settings.budget.may_end_early or self.references is not None:
@@ -87,18 +89,42 @@ class Baselines:
             return replace(outcome, failure=failure)
         except Exception as error:
             return replace(outcome, failure=Unexpected.of(error))
-        if self.references is None:
-            return outcome
-        self.references = replace(self.references, is_tuned=self.tuned is not None)
-        if self.timings is not None and not outcome.was_told_to_stop:
-            try:
-                self._add_late_timings_(outcome, keep)
-            except KeyboardInterrupt:
-                outcome = replace(outcome, was_told_to_stop=True)
-        outcome.summary.update(self._summarize(outcome))
         return outcome
 
-    def complete(self, outcome: Outcome | None) -> References:
+    def time_again(self, outcome: Outcome, keep: Keep) -> Outcome:
+        """Time the baselines that were trained after a real run, and repeat the run if it was short.
+
+        Args:
+            keep: writes the results before the repetitions, so that a kill among them leaves a finished run.
+        """
+        if self.timings is None or self.references is None or outcome.failure or outcome.was_told_to_stop:
+            return outcome
+        try:
+            self._time_references(has_run=True)
+            span = find_short_span(self.setup, outcome.summary, self.references.baseline)
+            if span is not None:
+                keep(self.add_speedups(outcome), "finished")
+            self.timings.announce_run(outcome.summary["run/id"])
+            if span is not None:
+                outcome.summary.update(time_short_run(span, self.progress))
+        except KeyboardInterrupt:
+            return replace(outcome, was_told_to_stop=True)
+        return outcome
+
+    def add_speedups(self, outcome: Outcome) -> Outcome:
+        """Return the outcome with its speedups, if it has finished and has baselines."""
+        if outcome.failure is not None or BLEW_UP in outcome.summary:
+            return outcome
+        entries: Summary = {}
+        if _awaits_job(self.setup):
+            entries = _AWAITED.compare(outcome, target_loss=None) | {AWAITS_BASELINE: True}
+        elif self.references is not None:
+            references = replace(self.references, is_tuned=self.tuned is not None)
+            command_id = self.timings.command_id if self.timings else None
+            entries = summarize_speedups(outcome, self.setup, references, command_id, self.tuned)
+        return replace(outcome, summary=outcome.summary | entries)
+
+    def complete_for_job(self, outcome: Outcome | None) -> References:
         """Return the timed baselines of a run in another job. Pass its `outcome` if they depend on its length."""
         if outcome is not None:
             self._find_after(outcome)
@@ -129,45 +155,31 @@ class Baselines:
             changes: dict[str, Any] = {role: self.timings.add_age(timed)}
             self.references = replace(self.references, **changes)
 
-    def _add_late_timings_(self, outcome: Outcome, keep: Keep) -> None:
-        """Time the baselines that were trained after the run, save the results, and time a short run again."""
-        assert self.timings is not None and self.references is not None
-        self._time_references(has_run=True)
-        summary = outcome.summary | self._summarize(outcome)
-        keep(replace(outcome, summary=summary), "finished")
-        self.timings.announce_run(summary["run/id"])
-        baseline = self.references.baseline
-        has_repeatable_baseline = baseline and baseline.setup and baseline.extent == "full"
-        if has_repeatable_baseline and "speedup/throughput" in summary:
-            outcome.summary.update(time_short_run(self.setup, summary, self.progress))
-
-    def _summarize(self, outcome: Outcome) -> Summary:
-        assert self.references is not None
-        command_id = self.timings.command_id if self.timings else None
-        return summarize_speedups(outcome, self.setup, self.references, command_id, self.tuned)
-
 
 def summarize_speedups(
     outcome: Outcome, setup: Setup, references: References, command_id: str | None, tuned: Setup | None = None
 ) -> Summary:
     """Return the summary entries of the speedups, and those of the repeated timings if there is a `command_id`."""
-    entries = references.compare(outcome, setup.settings.target)
-    if command_id is None or "speedup/throughput" not in entries:
-        return entries
+    if command_id is None:
+        return references.compare(outcome, setup.settings.target)
     timings = summarize_margins(references, tuned or make_sequential_baseline(setup))
     timings[COMMAND_ID] = command_id
     if references.baseline is not None:
-        timings |= summarize_timings(outcome.summary | entries, references.baseline)
-    # Compare again with the timings in the summary, since their range decides the intervals of the speedups.
-    timed = replace(outcome, summary=outcome.summary | timings)
-    return timings | references.compare(timed, setup.settings.target)
+        timings |= summarize_timings(outcome.summary, references.baseline)
+    timed = replace(outcome, summary=outcome.summary | timings)  # the range of the timings decides the intervals
+    entries = references.compare(timed, setup.settings.target)
+    if "speedup/throughput" not in entries:
+        return entries
+    for key in timings.keys() & RANGE_KEYS:
+        timings[key] *= entries["speedup/throughput"]
+    return timings | entries
 
 
 def find_baselines(setup: Setup, progress: Progress, folder: Path | None) -> Baselines:
     """Find or train the baselines of a run. If the run may end early, they wait until its length is known.
 
     Args:
-        folder: the run's folder, in which a run with checkpoints keeps its baselines; None if it writes no files.
+        folder: the run's folder, which gets its baselines; None if it writes no files.
 
     Raises:
         TwinclockError: if a named or tuned baseline cannot be had, or if the run cannot be timed and so needs none.
@@ -175,7 +187,7 @@ def find_baselines(setup: Setup, progress: Progress, folder: Path | None) -> Bas
     if refusal := why_untimed(setup):
         raise refusal
     index = RunIndex(Path(setup.settings.runs_dir))
-    kept = KeptBaselines(setup, folder if setup.settings.checkpoint.is_on else None)
+    kept = KeptBaselines(setup, folder)
     if _awaits_job(setup):
         return Baselines(setup, index, progress, kept, tuned=None, timings=None)
     timings = CommandTimings(setup, index, progress) if needs_timings(setup) else None

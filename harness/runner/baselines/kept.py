@@ -1,10 +1,10 @@
-"""Stores the baselines of a run with checkpoints in the run's folder, so that a resume never trains them again.
+"""Stores a run's baselines in its folder as they become known, so that a resume never trains them again.
 
-A baseline's role is "baseline" for the sequential run, and "alone" for the run with one worker. `baselines.json` has:
+`records/baselines.py` has the format of `baselines.json`. A run with checkpoints adds these entries to it:
 
     asked      the value of the setting `baseline`
     settings   hashes of the settings that the baselines had; `changed` lists the keys that a resume has changed since
-    begun      how often the baseline of each role was begun; `runs` has its summary, rows and timings once it has ended
+    begun      how often the baseline of each role was begun
 
 Baselines keep the times of the host that measured them. If a job ended during a baseline, the resume measures a short
 one. A baseline that is cut short twice is left out, so that a chain of short jobs advances.
@@ -13,18 +13,16 @@ With a longer budget, all speedups stay if the baseline reached the target, and 
 is compared after a change of the learning rate, schedule, layout, number of workers or speed of the devices.
 """
 
-import json
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
 from harness.core.checkpoints.folder import CheckpointFolder
-from harness.records.canonical import digest, to_json
-from harness.records.judging import judge_evaluations
-from harness.records.record import KEPT_BASELINES, Record
-from harness.runner.baselines.references import Reference
+from harness.records.baselines import BEST, Reference, read_baselines, write_baselines
+from harness.records.canonical import digest
+from harness.records.old_baselines import add_manifest
+from harness.records.record import KEPT_BASELINES
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.setup import Setup
 from harness.settings.build import class_path
@@ -38,7 +36,7 @@ class KeptBaselines:
     """The baselines of one run over all its resumes.
 
     Args:
-        folder: the run's folder; None if the run cannot be resumed, so that nothing is kept.
+        folder: the run's folder; None if it writes no files.
 
     Attributes:
         is_resumed: whether an earlier command has begun this run.
@@ -49,13 +47,14 @@ class KeptBaselines:
     def __init__(self, setup: Setup, folder: Path | None = None) -> None:
         self._setup = setup
         self._folder = folder if setup.settings.baseline != "none" else None
-        stored = _read_baselines(self._folder / FILE) if self._folder else {}
-        has_checkpoint = bool(self._folder and CheckpointFolder(self._folder).latest())
+        resumable = self._folder if setup.settings.checkpoint.is_on else None
+        stored = _read_state(resumable, setup.settings.runs_dir) if resumable else {}
+        has_checkpoint = bool(resumable and CheckpointFolder(resumable).latest())
         self.is_resumed = bool(stored) or has_checkpoint
         self.predates = has_checkpoint and not stored
 
         mode = setup.settings.baseline
-        hashes = _hash_settings(setup) if self._folder else {}
+        hashes = _hash_settings(setup) if resumable else {}
         self._content = stored or {"asked": mode, "settings": hashes, "changed": [], "begun": {}, "runs": {}}
         self._changed: list[str] = self._content["changed"]  # the same list, so that its additions reach the file
         self._add_changed_settings(hashes)
@@ -78,7 +77,7 @@ class KeptBaselines:
 
     def _switch_mode(self, mode: str) -> None:
         """Keep only the baselines that ran in full and still serve, after a resume has changed `baseline` to `mode`."""
-        runs = {role: run for role, run in self._content["runs"].items() if not run["limit"]}
+        runs = {role: run for role, run in self._content["runs"].items() if not run.limit}
         if mode != "full":  # the user asks for another sequential run
             runs = {role: run for role, run in runs.items() if role == "alone"}
         self._content |= {"asked": mode, "begun": {}, "runs": {} if mode == "fresh" else runs}
@@ -94,15 +93,11 @@ class KeptBaselines:
 
     def get(self, role: str) -> Reference | None:
         """Return the stored baseline for a role, or None."""
-        if role not in self._content["runs"]:
-            return None
-        stored = Reference(**self._content["runs"][role])
-        return replace(stored, summary=dict(judge_evaluations(stored.rows, stored.summary)))
+        return self._content["runs"].get(role)
 
     def keep(self, role: str, reference: Reference) -> None:
         """Store the baseline for a role in the run's folder."""
-        self._content["runs"][role] = vars(reference) | {"rows": list(reference.rows)}
-        del self._content["runs"][role]["setup"]
+        self._content["runs"][role] = replace(reference, setup=None)
         self._write_file()
 
     def emptied(self) -> "KeptBaselines":
@@ -131,17 +126,17 @@ class KeptBaselines:
 
     def _write_file(self) -> None:
         if self._folder is not None:
-            text = to_json(self._content)
-            Record(self._folder).attach(FILE, lambda path: path.write_text(text, encoding="utf-8"))
+            is_resumable = self._setup.settings.checkpoint.is_on
+            write_baselines(self._folder / FILE, self._content if is_resumable else {"runs": self._content["runs"]})
 
 
-def _read_baselines(path: Path) -> dict[str, Any]:
-    """Return the content of `baselines.json`; {} if the file is missing or damaged."""
-    with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
-        content = json.loads(path.read_text(encoding="utf-8"))
-        if all(Reference(**run) for run in content["runs"].values()):  # always true, but a damaged run raises an error
-            return {key: content[key] for key in ("asked", "settings", "changed", "begun", "runs")}
-    return {}
+def _read_state(folder: Path, runs_dir: str) -> dict[str, Any]:
+    """Return what an earlier command with checkpoints has stored; {} if the file is missing or damaged."""
+    content = read_baselines(folder / FILE)
+    if not content.keys() >= {"asked", "settings", "changed", "begun"}:
+        return {}
+    content["runs"].pop(BEST, None)  # a sweep has chosen it for the run as it was before the resume
+    return content | {"runs": {role: add_manifest(run, folder, runs_dir) for role, run in content["runs"].items()}}
 
 
 def _hash_settings(setup: Setup) -> dict[str, str]:

@@ -67,7 +67,7 @@ class CommandTimings:
                 self._stored.pop(line["run_id"], None)
 
     def add_timings(self, reference: Reference, role: str, may_repeat: bool = True) -> Reference:
-        """Return a baseline with this command's timings. There are none if it is an older run that is not repeated."""
+        """Return a baseline at the median of this command's timings. An older run that is not repeated has none."""
         run_id = reference.summary["run/id"]
         with claim(f"timing {run_id}"):  # a lock, since another job of the sweep may be timing it now
             self._read_shared()
@@ -78,7 +78,7 @@ class CommandTimings:
         summary = dict(reference.summary)
         if timings and "perf/disturbed_frac" in summary:
             summary["perf/disturbed_frac"] = statistics.median(timing.disturbed_frac for timing in timings)
-        return replace(reference, summary=summary, factors=[timing.factor for timing in timings])
+        return replace(reference, summary=summary).apply_timings([timing.factor for timing in timings])
 
     def add_age(self, reference: Reference) -> Reference:
         """Return a baseline with its age in its summary, if an earlier command has made it and it has no new timing."""
@@ -109,11 +109,17 @@ class CommandTimings:
             append_line(self._file, to_json({"command_id": self.command_id} | line))
 
 
-def time_short_run(setup: Setup, summary: Summary, progress: Progress) -> Summary:
-    """Repeat a short run whose `summary` has a speedup already. Return the entries of its timings; {} if not short."""
-    span = Span.of(setup, summary, summary["speedup/throughput_over"])
-    if not span.is_short or setup.hardware.joins_world:  # the ranks of a launcher run only one program
-        return {}
+def find_short_span(setup: Setup, summary: Summary, baseline: Reference | None) -> Span | None:
+    """Return the part of a run that has to be timed again; None unless it is short, and its baseline is timed too."""
+    if baseline is None or baseline.setup is None or baseline.extent != "full" or "perf/samples_per_s" not in summary:
+        return None
+    have_reached = "target/samples_per_s" in summary and "target/samples_per_s" in baseline.summary
+    span = Span.of(setup, summary, over="target" if have_reached else "run")
+    return span if span.is_short and not setup.hardware.joins_world else None  # a launcher's ranks run only one program
+
+
+def time_short_run(span: Span, progress: Progress) -> Summary:
+    """Repeat a short run, and return the summary entries of its timings."""
     timings = _repeat_span(span, [Timing(factor=1.0, disturbed_frac=0.0)], "the run", ENOUGH_S, progress)
     timings_s = [timing.factor * span.seconds for timing in timings]
     return {TIMINGS: timings_s, MEDIAN: statistics.median(timings_s)} if len(timings) > 1 else {}
@@ -138,11 +144,11 @@ def _repeat_span(
 
 
 def summarize_timings(summary: Summary, baseline: Reference) -> Summary:
-    """Return the summary entries that say on which timings a run's speedup rests."""
+    """Return the entries that say on which timings a run's speedup rests. Their range is for a throughput of 1."""
     entries: Summary = {TIMING_FACTOR: baseline.factor}
     if baseline.factors:
-        recorded_s = baseline.summary.get("target/time_s") or baseline.summary["time/run_s"]
-        entries["time/baseline_timings_s"] = [factor * recorded_s for factor in baseline.factors]
+        median_s = baseline.summary.get("target/time_s") or baseline.summary["time/run_s"]
+        entries["time/baseline_timings_s"] = [factor / baseline.factor * median_s for factor in baseline.factors]
     run_timings_s = summary.get(TIMINGS, [1.0])  # only their ratios count, so any value serves for a single timing
     count = max(len(run_timings_s), len(baseline.factors))
     if count == 1:
@@ -151,8 +157,8 @@ def summarize_timings(summary: Summary, baseline: Reference) -> Summary:
     deviations = [statistics.median(run_timings_s) / timing_s for timing_s in run_timings_s]
     deviations += [factor / baseline.factor for factor in baseline.factors]
     entries["speedup/timings"] = count
-    entries["speedup/throughput_min"] = summary["speedup/throughput"] * min(deviations)
-    entries["speedup/throughput_max"] = summary["speedup/throughput"] * max(deviations)
+    entries["speedup/throughput_min"] = min(deviations)
+    entries["speedup/throughput_max"] = max(deviations)
     if min(len(run_timings_s), len(baseline.factors)) <= 1:
         entries["speedup/timed_once"] = "run" if len(run_timings_s) == 1 else "baseline"
     return entries
@@ -168,7 +174,7 @@ def summarize_margins(references: References, sequential: Setup) -> Summary:
     baseline = references.baseline
     if baseline and baseline.factors:
         rate = baseline.summary.get("target/samples_per_s") or baseline.summary["perf/samples_per_s"]
-        entries["perf/slice_sample_s"] = baseline.factor / rate
+        entries["perf/slice_sample_s"] = 1 / rate
         entries["perf/slice_margin_frac"] = entries[TIMING_MARGIN]
         entries["perf/slices"] = len(baseline.factors)
         entries["perf/slice_step_id"] = digest(asdict(sequential.work))

@@ -20,8 +20,8 @@ from rich.console import Console
 
 from harness.environment.claims import claim
 from harness.errors import Diverged, TwinclockError, UserError, require
+from harness.records.baselines import fit_size
 from harness.records.index import RunIndex
-from harness.records.judging import judge_crossing
 from harness.records.metrics import compare, retarget
 from harness.records.mixed_loss import has_same_definition
 from harness.records.outcome import Outcome
@@ -82,7 +82,7 @@ def find_references(
         return References(Reference.left_out(reason), Reference([], {}))
     is_run_id = choice not in (*FOUND, "tuned")
     if is_run_id and kept_baselines.get("baseline") is None:
-        kept_baselines.keep("baseline", replace(_load_named_baseline(choice, setup, index), is_reused=False))
+        kept_baselines.keep("baseline", _load_named_baseline(choice, setup, index))
     return _Search(setup, index, progress, kept_baselines, ended, is_fresh=choice == "fresh", tuned=tuned).find_both()
 
 
@@ -140,6 +140,7 @@ class _Search:
             reference = self._find_for_role(role, baseline)
             if reference is None:
                 return None
+            reference = fit_size(reference)
             self.kept.keep(role, reference)
             if reference.limit:
                 self.progress.say(f"note: {ROLES[role]} {reference.limit}")
@@ -318,7 +319,7 @@ def _find_by_name(baseline: Setup, index: RunIndex) -> Reference | None:
 def _read_if_intact(record: Record, target: Target) -> Reference | None:
     """Return a recorded run as a reference, or None if its files were edited and can no longer be compared."""
     try:
-        reference = _read_reference(record)
+        reference = replace(Reference.from_record(record), is_reused=True)
         summary = retarget(reference.summary, reference.rows, target)
         compare(summary, summary)  # this fails if a value that comparisons need is missing or damaged
     except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
@@ -330,7 +331,7 @@ def _run_reference(
     setup: Setup, index: RunIndex, progress: Progress, may_diverge: bool, watch: Callable[[int], None] | None = None
 ) -> Reference:
     """Train a baseline, and leave it out if it fails. With `may_diverge`, a diverged one has no rows and no `limit`."""
-    outcome, _ = measure_baseline(setup, index, progress, watch)
+    outcome, record = measure_baseline(setup, index, progress, watch)
     if size.is_out_of_memory(outcome.failure):
         return Reference.left_out(f"it seems to have run out of memory ({str(outcome.failure).partition('. ')[0]})")
     # A learning rate tuned for many workers may diverge on one.
@@ -340,7 +341,9 @@ def _run_reference(
         return Reference.left_out(f"it ended with an error ({outcome.failure})")
     if outcome.failure is not None:  # Ctrl-C or `TooLong`
         raise outcome.failure
-    return replace(Reference.of(outcome), setup=setup)
+    if record is None:
+        return Reference(in_order(outcome.rows, outcome.probes), outcome.summary, setup=setup)
+    return replace(Reference.from_record(record), setup=setup)
 
 
 def _load_named_baseline(run_id: str, setup: Setup, index: RunIndex) -> Reference:
@@ -349,8 +352,8 @@ def _load_named_baseline(run_id: str, setup: Setup, index: RunIndex) -> Referenc
     if record is None:
         fix = "use baseline=auto, fresh, full, tuned, none or an id of it"
         raise UserError(f"baseline={run_id}: there is no such run in {index.path}; {fix}")
-    reference = _read_reference(record)
-    manifest = record.manifest()
+    reference = Reference.from_record(record)
+    manifest = reference.manifest
     info = describe_run(setup, {}, None)
     field = f"baseline={run_id}"
     status = reference.summary["run/status"]
@@ -366,9 +369,4 @@ def _load_named_baseline(run_id: str, setup: Setup, index: RunIndex) -> Referenc
     require(has_same_definition(setup.problem, manifest), field, rule, manifest["name"])
     if changed := Origin(setup).dependencies.changed(record, in_doubt=False):
         raise UserError(f"{field} ran before {changed[0]} changed: run it again, or use baseline=auto")
-    return reference
-
-
-def _read_reference(record: Record) -> Reference:
-    summary = dict(judge_crossing(record, record.summary()))
-    return Reference(in_order(record.rows(), record.probes()), summary, is_reused=True)
+    return fit_size(reference.retarget(setup.settings.target))

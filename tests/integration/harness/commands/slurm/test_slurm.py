@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -21,6 +22,7 @@ from omegaconf import OmegaConf
 from safetensors.torch import load_file
 from small_study import CHOICES, write_study
 
+import twinclock
 from harness.commands.sweeps import journal
 from harness.records.record import Record
 from harness.runner.advice.remedies import format_command
@@ -156,6 +158,10 @@ def test_the_guides_study_outlives_its_submitter_and_a_cancelled_job() -> None:
     ended = module("harness.commands.dashboard", SWEEP)
     assert ended.returncode == 0 and "ranking of" in ended.stdout and "workspace of 3 runs" in ended.stdout, ended
     assert (SWEEP / "report.html").is_file() and not list_queue()
+    table = twinclock.compare(SWEEP, target=2.2).to_dataframe()
+    shutil.rmtree("runs/baselines")
+    assert table["real_time_to_target_speedup"].notna().all()
+    assert twinclock.compare(SWEEP, target=2.2).to_dataframe().equals(table)
 
 
 @on_slurm

@@ -13,11 +13,12 @@ from trained_runs import curve, write_baseline, write_trained
 from wandb_files import read_offline
 from wandb_server import environment, serving, streamed, summary_on
 
+from harness.records.baselines import Reference
 from harness.records.record import Record
 from harness.records.speedup_curves import EFFICIENCY, PREFIX, SPEEDUP
 from harness.records.tracker import report_record
 from harness.records.tracking import WandB, wandb_runs
-from harness.records.tracking.wandb_baseline import read_evaluations, read_info
+from harness.records.tracking.wandb_baseline import read_info
 from harness.records.tracking.wandb_offline import folders, read_start, unsent
 from harness.records.tracking.wandb_revisions import Revision, revise
 from harness.target import Target
@@ -63,12 +64,12 @@ def track(settings, run, baseline, is_live=True, resumes_after=0):
     """Report a run as its recording does, and return the hint."""
     with settings.open(replace(read_info(run), group=None)) as tracker:
         if is_live:
-            tracker.set_baseline(read_evaluations(baseline), baseline, Target(0.5))
+            tracker.set_baseline(Reference.from_record(baseline), Target(0.5))
         if resumes_after:
             tracker.catch_up(run.rows()[:resumes_after])
         tracker.log(run.rows()[resumes_after:])
         tracker.extend_curves()
-        tracker.set_baseline(read_evaluations(baseline), baseline, Target(0.5))
+        tracker.set_baseline(Reference.from_record(baseline), Target(0.5))
         report_record(tracker, run)
     return tracker.hint
 
@@ -82,7 +83,7 @@ def check_curves(rows, epochs=EPOCHS):
 
 def test_the_curves_can_be_watched_while_a_run_goes_on(tmp_path, settings, run, baseline):
     with settings.open(read_info(run)) as tracker:
-        tracker.set_baseline(read_evaluations(baseline), baseline, Target(0.5))
+        tracker.set_baseline(Reference.from_record(baseline), Target(0.5))
         for row in ROWS:
             tracker.log([row])
             tracker.extend_curves()
@@ -229,7 +230,7 @@ def test_a_baseline_is_uploaded_if_the_server_answers_only_after_the_run(server,
     monkeypatch.setattr("harness.records.tracking.wandb_tracker.START_WAIT_S", 0.0)
     server.is_answering.clear()
     with replace(settings, mode="online").open(read_info(run)) as tracker:
-        tracker.set_baseline(read_evaluations(baseline), baseline, Target(0.5))
+        tracker.set_baseline(Reference.from_record(baseline), Target(0.5))
         tracker.log(ROWS)
         server.is_answering.set()
     check_curves(streamed(server.calls, get_id(run), "wandb-history.jsonl"))
