@@ -13,7 +13,7 @@ from trained_runs import curve, write_baseline, write_trained
 from wandb_files import read_offline
 from wandb_server import environment, serving, streamed, summary_on
 
-from harness.records.baselines import Reference
+from harness.records.baselines import Reference, add_baselines
 from harness.records.record import Record
 from harness.records.speedup_curves import EFFICIENCY, PREFIX, SPEEDUP
 from harness.records.tracker import report_record
@@ -62,14 +62,15 @@ def get_id(record):
 
 def track(settings, run, baseline, is_live=True, resumes_after=0):
     """Report a run as its recording does, and return the hint."""
+    timed = Reference.from_record(baseline).apply_timings([run.summary().get("speedup/timing_factor", 1.0)])
     with settings.open(replace(read_info(run), group=None)) as tracker:
         if is_live:
-            tracker.set_baseline(Reference.from_record(baseline), Target(0.5))
+            tracker.set_baseline(timed, Target(0.5))
         if resumes_after:
             tracker.catch_up(run.rows()[:resumes_after])
         tracker.log(run.rows()[resumes_after:])
         tracker.extend_curves()
-        tracker.set_baseline(Reference.from_record(baseline), Target(0.5))
+        tracker.set_baseline(timed, Target(0.5))
         report_record(tracker, run)
     return tracker.hint
 
@@ -182,8 +183,8 @@ def test_a_loss_that_is_no_number_has_no_point(tmp_path, settings, run, baseline
     check_curves(read_offline(tmp_path, get_id(run)).rows[:-1])
 
 
-def test_a_baseline_that_cannot_be_read_gives_a_warning_and_the_curves_stay(tmp_path, settings, run, baseline, caplog):
-    (baseline.directory / "summary.json").unlink()
+def test_a_damaged_baseline_gives_a_warning_and_the_curves_stay(tmp_path, settings, run, baseline, caplog):
+    (baseline.directory / "manifest.json").write_text('{"id": "only"}')
     track(settings, run, baseline)
     check_curves(read_offline(tmp_path).rows)
     assert "baseline" in caplog.messages[0]
@@ -260,3 +261,13 @@ def test_a_command_sends_the_curves_and_keeps_them_out_of_its_files(tmp_path, un
     assert PREFIX not in json.dumps([run.rows(), run.summary()])
     revised = Revision.from_record(WandB("twinclock", None, "offline", "runs"), run).rows
     assert [row.get(SPEEDUP) for row in revised] == [row.get(SPEEDUP) for row in rows]
+
+
+def test_a_copied_run_gives_wandb_the_baseline_that_it_holds(tmp_path, settings):
+    run, baseline = write_real_pair(tmp_path)
+    baseline_id = get_id(baseline)
+    add_baselines(run, {"baseline": Reference.from_record(baseline).apply_timings([0.2])})
+    shutil.rmtree(baseline.directory)
+    assert not [*revise([Revision.from_record(settings, run)])]
+    check_curves(read_offline(tmp_path, get_id(run)).rows)
+    assert read_offline(tmp_path, baseline_id).rows[-1]["time/run_s"] == pytest.approx(10)
