@@ -65,7 +65,7 @@ class Target(Component):
 
     Args:
         loss: the value to reach if `metric` is a loss and `value` is None; None for no target.
-        metric: a key of the problem's `evaluate`.
+        metric: a key of the problem's `evaluate`. Without a value to reach, runs are still compared by this metric.
         value: the value to reach, for any metric.
         mode: whether the metric should fall (`min`) or rise (`max`); `auto` decides by its name.
         resolution: the spacing of probes, as a fraction of the samples so far; None for no probes.
@@ -79,8 +79,6 @@ class Target(Component):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        rule = f"must be set for target.metric={self.metric}, such as target.value=0.9"
-        require(self.value is not None or self.metric.endswith("loss"), "target.value", rule, self.value)
         is_valid = self.resolution is None or 0.001 <= self.resolution <= 1
         require(is_valid, "target.resolution", "must lie between 0.001 and 1, or be null", self.resolution)
 
@@ -93,12 +91,17 @@ class Target(Component):
     @property
     def level(self) -> float | None:
         """The value to reach, or None if there is no target."""
-        return self.loss if self.value is None else self.value
+        return self.loss if self.setting == "target.loss" else self.value
+
+    @property
+    def is_on_training_loss(self) -> bool:
+        """Whether the metric and its direction are the default ones, so that the training loss should fall."""
+        return self.metric == LOSS and not self.rises
 
     @property
     def setting(self) -> str:
         """The name of the setting that holds `level`, for messages."""
-        return "target.loss" if self.value is None else "target.value"
+        return "target.loss" if self.value is None and self.metric.endswith("loss") else "target.value"
 
     @property
     def rises(self) -> bool:
@@ -116,15 +119,18 @@ class Target(Component):
         return self.level - row[self.metric] if self.rises else row[self.metric] - self.level
 
     def summary(self, rows: Sequence[_Row], probes: Sequence[_Row] = ()) -> dict[str, Any]:
-        """Return when the target was reached (docs/reference/metrics.md); nothing if there is no target.
+        """Return when the target was reached (docs/reference/metrics.md).
+
+        Without a level, return only the metric and its direction, or nothing if these are the default ones.
 
         Args:
             rows: the history. For the crossing, only its first row and the rows after the last probe count.
             probes: the probes that the run made for this target. Pass probes for another target as part of `rows`.
         """
+        goal: dict[str, Any] = {"target/metric": self.metric, "target/mode": "max" if self.rises else "min"}
         if self.level is None:
-            return {}
-        goal = {"target/value": self.level, "target/metric": self.metric, "target/mode": "max" if self.rises else "min"}
+            return {} if self.is_on_training_loss else goal
+        goal = {"target/value": self.level} | goal
         curve = self._join(rows, probes)
         crossing = self._find_crossing(curve)
         # A target that the initial model meets (position 0) stays reached even if the run collapses.

@@ -175,7 +175,7 @@ def retarget(summary: Summary, rows: Sequence[Row], target_loss: Target | float 
     """
     target_entries = to_target(rows, target_loss)
     defining_keys = ("target/value", "target/metric", "target/mode")
-    if target_entries and all(summary.get(key) == target_entries[key] for key in defining_keys):
+    if target_entries and all(summary.get(key) == target_entries.get(key) for key in defining_keys):
         return summary
     return {key: value for key, value in summary.items() if key not in KEYS} | target_entries
 

@@ -79,6 +79,12 @@ def list_swept_settings(manifest: Mapping[str, Any]) -> dict[str, Any]:
     return values
 
 
+def read_target(config: Mapping[str, Any]) -> Target:
+    """Return the target that a run was given. Its `level` is None if the run was given at most a metric."""
+    group = config.get("target", {})
+    return Target(group.get("loss"), group.get("metric", LOSS), group.get("value"), group.get("mode", "auto"))
+
+
 def goal(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return a run's target in a canonical form, independent of which settings specified it.
 
@@ -87,10 +93,11 @@ def goal(config: Mapping[str, Any]) -> dict[str, Any]:
     >>> goal({"target": {"loss": 0.4, "metric": "eval/accuracy", "value": 0.9}})
     {'target.loss': '', 'target': 'eval/accuracy>=0.9'}
     """
-    group = config.get("target", {})
-    target = Target(group.get("loss"), group.get("metric", LOSS), group.get("value"), group.get("mode", "auto"))
-    if target.level is None or (target.metric == LOSS and not target.rises):
+    target = read_target(config)
+    if target.is_on_training_loss:
         return {"target.loss": target.level, "target": UNSET}
+    if target.level is None:
+        return {"target.loss": UNSET, "target": f"{'max' if target.rises else 'min'}:{target.metric}"}
     relation = ">=" if target.rises else "<="
     return {"target.loss": UNSET, "target": f"{target.metric}{relation}{target.level}"}
 

@@ -178,10 +178,9 @@ def _list_entries(table: Table, line: Line) -> dict[str, Entry]:
 
 
 def _list_metrics(table: Table) -> list[str]:
-    """Return the metrics whose final values a sheet has. Without a target, the training loss is one of them."""
-    if table.had_no_target and LOSS not in table.metrics:
-        return [LOSS, *table.metrics]
-    return list(table.metrics)
+    """Return the metrics whose final values a sheet has. A table without a target adds the loss and its own metric."""
+    added = dict.fromkeys([LOSS, table.target.metric]) if table.had_no_target else {}
+    return [metric for metric in added if metric not in table.metrics] + list(table.metrics)
 
 
 def _count_seeds(line: Line, *keys: str) -> int:

@@ -154,6 +154,9 @@ def _format_line(
     metric = table.target.metric
     metric_header = LOSS if metric == target.LOSS else f"{metric}\nat the end"
     sent_header = "sent\na step" if table.key == SCRIPT_STEP else "sent"
+    final_value = line.missed_loss if line.final_loss is None else None
+    if line.had_no_target and metric != target.LOSS and line.cell.values(metric):
+        final_value = fmean(line.cell.values(metric))
     time = _format_time(line, unit)
     clock_unit = f"virtual {unit}" if line.cell.clock == "virtual" else unit
     algorithm = row.name if line.cell is row.first_cell else row.alias  # a twin is named only if its name differs
@@ -169,7 +172,7 @@ def _format_line(
         " ": clock_unit if time else "",
         "95%\ninterval": _format_interval(line.time, unit),
         REMARKS: _format_remarks(line, is_undecided),
-        metric_header: _format_number(line.missed_loss) if line.final_loss is None else "",
+        metric_header: _format_number(final_value),
         FINAL_LOSS: "" if line.final_loss is None else f"{line.final_loss:.4g}",
         EPOCH_TIME: _format_epoch_time(line, unit),
         "error": _format_error_or_mark(row, line),

@@ -19,6 +19,7 @@ def check_budget(setup: Setup) -> list[str]:
     budget = setup.settings.budget
     check_units(setup)
     check_metric(setup, "target.metric", setup.settings.target.metric)
+    _check_typed_loss(setup)
     if not budget.may_end_early:
         return []
     check_early_end(setup, why_no_early_end(setup))
@@ -26,6 +27,15 @@ def check_budget(setup: Setup) -> list[str]:
         setting = _name_early_end(setup)
         raise UserError(f"{setting} leaves the number of samples open, and {reason}: set budget.epochs as well")
     return _note_late_stop(setup)
+
+
+def _check_typed_loss(setup: Setup) -> None:
+    """Refuse a typed `target.loss` that would be ignored, because the target's metric is no loss."""
+    target = setup.settings.target
+    is_typed = any(override.lstrip("+").startswith("target.loss=") for override in setup.invocation.overrides)
+    if is_typed and target.loss is not None and target.level is None:
+        unused = f"target.loss={target.loss:g} is only for a loss, and not for target.metric={target.metric}"
+        raise UserError(f"{unused}: set target.value instead")
 
 
 def check_units(setup: Setup) -> None:
@@ -42,7 +52,7 @@ def check_early_end(setup: Setup, obstacle: str) -> None:
     target = setup.settings.target
     setting = _name_early_end(setup)
     if setup.settings.budget.until_target and (target.level is None or target.resolution is None):
-        lacking = "target.loss" if target.level is None else "target.resolution"
+        lacking = target.setting if target.level is None else "target.resolution"
         raise UserError(f"{setting} needs {lacking}, which is null: set it, or use budget.epochs")
     if obstacle:
         raise UserError(f"{setting} cannot be set, since {obstacle}: use budget.epochs or budget.steps")

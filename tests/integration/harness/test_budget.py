@@ -145,13 +145,20 @@ def test_rates_of_simulated_hogwild_stay_near_their_mean():
         (["budget.until_target=true", "target.loss=null"], "budget.until_target=true needs target.loss"),
         (["budget.seconds=1", "algorithm/schedule=cosine"], "depends on it: set budget.epochs as well"),
         (["budget.seconds=1", "algorithm=ensemble"], "budget.seconds=1 cannot be set, since algorithm=ensemble"),
-        (["target.metric=eval/accuracy"], "target.value must be set for target.metric=eval/accuracy"),
+        (["target.metric=eval/accuracy", "target.loss=0.9"], "target.loss=0.9 is only for a loss, .*set target.value"),
+        (["target.metric=eval/accuracy", "budget.until_target=true"], "budget.until_target=true needs target.value"),
         (["target.metric=eval/acc", "target.value=0.9"], "target.metric must be a metric of .*eval/accuracy"),
     ],
 )
 def test_an_impossible_budget_or_target_is_refused(settings, said):
     with pytest.raises(UserError, match=said):
         setup("algorithm=all_reduce", *DIGITS, *settings)
+
+
+def test_a_metric_without_a_value_is_kept_and_the_problems_target_loss_is_not_its_value():
+    summary = outcome_of("algorithm=all_reduce", *DIGITS, "budget.epochs=0.2", "target.metric=eval/accuracy").summary
+    assert (summary["target/metric"], summary["target/mode"]) == ("eval/accuracy", "max")
+    assert "target/value" not in summary
 
 
 @pytest.mark.parametrize(("last", "warns"), [(0.42, False), (1.5, True)])
