@@ -20,8 +20,10 @@ import math
 from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from itertools import accumulate
+from itertools import accumulate, pairwise
 from statistics import fmean
+
+import numpy as np
 
 DECIDING_GROWTH = 1.25
 ROUNDING = 1e-12  # the mean of equal values may differ from them by this fraction of the initial gap
@@ -71,6 +73,20 @@ def find_crossing(samples: Sequence[float], gaps: Sequence[float]) -> Crossing |
         if crossing and counts[last] >= DECIDING_GROWTH * crossing.samples and last >= crossing.position + 1:
             return replace(crossing, is_decided=True)
     return crossing
+
+
+def read_fit_at(samples: Sequence[float], values: Sequence[float], fraction: float) -> float:
+    """Return the value of a falling curve's fit after a fraction of its samples, on the line between two centres.
+
+    >>> read_fit_at([0, 10, 20, 30, 40], [9, 3, 5, 1, 0], 0.5)  # 3 and 5 form a block, whose centre is at 15
+    3.0
+    """
+    from scipy.optimize import isotonic_regression  # noqa: PLC0415 - workers and most commands need not wait for SciPy
+
+    counts = list(accumulate(samples, max))
+    fit = isotonic_regression(values, increasing=False)
+    centres = [fmean(counts[start:end]) for start, end in pairwise(fit.blocks)]
+    return float(np.interp(fraction * counts[-1], centres, fit.x[fit.blocks[:-1]]))
 
 
 def _find_crossing_of_fit(samples: Sequence[float], gaps: Sequence[float]) -> Crossing | None:

@@ -12,7 +12,7 @@ from harness.compare.reading.naming import distinguished
 from harness.compare.reading.roles import change_roles
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
-from harness.compare.reading.targets import with_target
+from harness.compare.reading.targets import with_stored_targets, with_target
 from harness.compare.reports import timelines
 from harness.compare.reports.assertions import departures, unequal
 from harness.compare.reports.frames import write_tables
@@ -182,7 +182,7 @@ def _assert_within(runs: Sequence[Run], fraction: str, table: str) -> int:
         earlier_rows = read_records(Path(table))
     except (OSError, ValueError) as error:
         raise UserError(f"--assert-within: {table} cannot be read ({error}): write it with --json") from error
-    rows = records(runs)
+    rows = records(with_stored_targets(runs, earlier_rows))
     # Earlier releases ranked a problem without a target by its time per epoch. Add rows of that kind to compare with.
     ranked_by_epoch = {row.get("problem") for row in earlier_rows if row.get("ranked_by") == EPOCH}
     if ranked_by_epoch:

@@ -1,49 +1,83 @@
 """Chooses a target for a table whose runs have none, so that they are ranked by what they learn in a given time.
 
-The target is the worst final loss of the best rows: the better half of the rows, and at least two. So one poor row
-cannot make the target trivial, and the winner has a rival that reaches it too. A row is also among the best if it ends
-below the halfway loss of the better half's last row. Otherwise a fast row that learns almost as much would just miss.
+A row's *level* is the value of `target.metric` that its worst seed has after three quarters of its samples, on the
+monotone fit. So no single evaluation moves it, and the row trains long enough afterwards to decide its crossing.
 
-A row counts with its worst seed. Rows that differ only in their machine or network count once, so that a twin does not
-move the target. A row does not count if its loss has hardly fallen, if it has too few evaluations, or if it cannot win.
-If no row is left, the table is ranked by throughput.
+Each condition, on each clock, takes the worst level of its best rows: the better half, and at least two. So one poor
+row cannot make the target trivial, and the winner has a rival that reaches it too. A row is also among the best if its
+level is as good as what the better half's last row had halfway to its own. Otherwise a fast row that learns almost as
+much would just miss. The target is the easiest level of all conditions, so that each of them has a result.
+
+A row does not count if it cannot win, has too few evaluations, has hardly improved or has lost its level again. Neither
+does a trial, whose training has also run for longer. If no row is left, the table is ranked by throughput.
 """
 
 import math
 from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from decimal import ROUND_CEILING, Context
 
 from harness.compare.grouping.cells import Cell, cells
-from harness.compare.reading.run import Run
+from harness.compare.grouping.design import Design
+from harness.compare.reading.frames import CLOCK
+from harness.compare.reading.run import REPETITION, Run
 from harness.compare.reading.runs import with_readable_rows
+from harness.compare.reading.settings import WORKERS, extent, read_target
 from harness.compare.reading.targets import summarize_at
+from harness.crossing import read_fit_at
 from harness.errors import UserError
 from harness.target import LOSS, Target
 from harness.terminal.caveats import has_invalid_time
 
-LEAST_FALL = 0.01  # a loss has hardly fallen if it has lost no more than this fraction of its initial value
+LEVEL_AT = 0.75  # a row's level is read after this fraction of its samples
+LEAST_FALL = 0.01  # a metric has hardly improved if it has moved by no more than this fraction of its initial value
 FEWEST_EVALUATIONS = 4  # a curve needs this number of evaluations after that of the initial model
-DIGITS = 4  # the target is rounded up to the digits that are printed, so that `--target` can repeat it
+DIGITS = 4  # the target is rounded to the digits that are printed, so that `--target` can repeat it
 ALIKE = 0.01  # runs learn alike if their final losses differ by at most this fraction of the fall from the initial loss
 ROUNDING = 1e-6  # they also do if their final losses differ by at most this fraction, as float32's rounding may cause
 
 
+@dataclass(frozen=True)
+class Learner:
+    """A row that counts, with the values of its worst seed. A rising metric is negated, so that lower is better.
+
+    Args:
+        level: the value after the fraction `LEVEL_AT` of the samples.
+        halfway: the value after half as many samples.
+    """
+
+    row: Cell
+    level: float
+    halfway: float
+
+
 def choose_target(runs: Sequence[Run]) -> list[Run]:
     """Return a table's runs, measured against a target chosen for them if possible, and with a `target_reason`."""
-    if not any(LOSS in run.summary for run in runs):  # fake tensors have no loss
+    goal = read_target(runs[0].config)  # it has a metric and a direction, but no level
+    if not any(LOSS in run.summary or goal.metric in run.summary for run in runs):  # fake tensors have no loss
         return list(runs)
+    if not all(_has_history(run, goal) for run in runs):
+        return _leave_without_target(runs, f"a run has no curve of {goal.metric}")
     rows = cells(runs)
-    obstacle = _find_obstacle(runs, rows)
-    if obstacle:
-        return [run.changed(target_reason=f"no target was set, and {obstacle}") for run in runs]
-    counted = [row for row in rows if _can_win(row) and _has_curves(row) and _has_learned(row)]
-    target = Target(_choose_level(counted))
-    reason = f"no target was set, so this is {_describe_level(target, counted, len(rows))}"
+    valid = [row for row in rows if _can_win(row)]
+    if not valid:
+        return _leave_without_target(runs, "no row has a valid result")
+    learners = _find_learners(valid, goal)
+    if not learners:
+        return _leave_without_target(runs, _describe_lack_of_progress(goal))
+    learners = [learner for learner in learners if _has_curves(learner.row, goal)]
+    if not learners:
+        return _leave_without_target(runs, "there are too few evaluations to choose one")
+
+    design = Design(rows)
+    last = _find_easiest(_drop_trials(learners), design)
+    target = _make_target(goal, last.level)
+    reason = f"no target was set, so this is what {_name_row(last.row, design)} has after three quarters of its run"
     return [run.changed(summary=summarize_at(run, target), target_reason=reason) for run in runs]
 
 
 def learn_differently(first: Cell, second: Cell) -> bool:
-    """Return whether two cells end with different losses, with a seed that both have if there is one."""
+    """Return whether two cells end with different values of their metric, with a seed that both have if possible."""
     pairs: list[tuple[Run, Run]] = []
     for run in first.runs:
         pairs += [(run, other) for other in second.runs if run.repetition == other.repetition]
@@ -52,92 +86,124 @@ def learn_differently(first: Cell, second: Cell) -> bool:
 
 
 def _end_alike(run: Run, other: Run) -> bool:
-    if LOSS not in run.summary or LOSS not in other.summary:
+    metric = read_target(run.config).metric
+    if metric not in run.summary or metric not in other.summary:
         return False
-    loss = run.summary[LOSS]
-    losses = _list_losses(run)
-    initial = losses[0] if losses else loss
-    return math.isclose(loss, other.summary[LOSS], rel_tol=ROUNDING, abs_tol=ALIKE * abs(initial - loss))
+    final = run.summary[metric]
+    values = _list_values(run, metric)
+    initial = values[0] if values else final
+    return math.isclose(final, other.summary[metric], rel_tol=ROUNDING, abs_tol=ALIKE * abs(initial - final))
 
 
-def _find_obstacle(runs: Sequence[Run], rows: Sequence[Cell]) -> str:
-    """Return why a table cannot take a target; "" if it can."""
-    if not all(map(_has_history, runs)):
-        return f"a run has no curve of {LOSS}"
-    valid = [row for row in rows if _can_win(row)]
-    if not valid:
-        return "no row has a valid result"
-    learners = [row for row in valid if _has_learned(row)]
-    if not learners:
+def _leave_without_target(runs: Sequence[Run], obstacle: str) -> list[Run]:
+    return [run.changed(target_reason=f"no target was set, and {obstacle}") for run in runs]
+
+
+def _describe_lack_of_progress(goal: Target) -> str:
+    """Return why no row counts. The direction of a metric is only guessed from its name, so that may be the cause."""
+    if goal.is_on_training_loss:
         return "the loss has hardly fallen"
-    if not any(map(_has_curves, learners)):
-        return "there are too few evaluations to choose one"
-    return ""
+    if goal.rises:
+        return f"{goal.metric} has not risen and stayed up; set target.mode=min if it should fall"
+    if goal.metric.endswith("loss"):
+        return f"{goal.metric} has not fallen and stayed down"
+    return f"{goal.metric} has not fallen and stayed down; set target.mode=max if it should rise"
 
 
-def _choose_level(rows: Sequence[Cell]) -> float:
-    """Return the worst final loss of the best rows, rounded up. The top of this file says which rows are the best."""
-    # Rows that differ only in their machine have the same `settings_id`s. The sort leaves the worst of them here.
-    row_by_training: dict[frozenset[str], Cell] = {}
-    for row in sorted(rows, key=_find_final_loss):
-        row_by_training[frozenset(run.settings_id for run in row.runs)] = row
-    ordered = sorted(row_by_training.values(), key=_find_final_loss)
-    better_half = ordered[: max(2, len(ordered) // 2)]
-    limit = _find_halfway_loss(better_half[-1])
-    level = max(loss for loss in map(_find_final_loss, rows) if loss <= limit)
+def _find_learners(rows: Sequence[Cell], goal: Target) -> list[Learner]:
+    """Return the rows whose level is clearly better than the initial model of every seed, and is held by every seed."""
+    sign = -1 if goal.rises else 1
+    learners = []
+    for row in rows:
+        initials = []
+        levels = []
+        halfways = []
+        for run in row.runs:
+            curve = [evaluation for evaluation in run.evaluations if goal.metric in evaluation]
+            samples = [evaluation["progress/sample"] for evaluation in curve]
+            values = [sign * evaluation[goal.metric] for evaluation in curve]
+            initials.append(values[0])
+            levels.append(read_fit_at(samples, values, LEVEL_AT))
+            halfways.append(read_fit_at(samples, values, LEVEL_AT / 2))
+        initial = min(initials)
+        level = max(levels)
+        if initial - level <= LEAST_FALL * abs(initial):
+            continue
+        target = _make_target(goal, level)
+        if not any(target.has_collapsed(run.evaluations) for run in row.runs):
+            learners.append(Learner(row, level, max(halfways)))
+    return learners
+
+
+def _drop_trials(learners: Sequence[Learner]) -> list[Learner]:
+    """Return the rows that have the budget of their training's longest row.
+
+    Equal budgets may give different numbers of samples, as `budget.seconds` does on two networks. Neither is a trial.
+    """
+    learners_by_training: dict[frozenset, list[Learner]] = {}
+    for learner in learners:
+        learners_by_training.setdefault(_identify_training(learner.row.first_run), []).append(learner)
+    kept = []
+    for alike in learners_by_training.values():
+        longest = max(alike, key=lambda learner: max(learner.row.values("progress/sample"), default=0))
+        budget = extent(longest.row.first_run.config)
+        kept += [learner for learner in alike if extent(learner.row.first_run.config) == budget]
+    return kept
+
+
+def _identify_training(run: Run) -> frozenset:
+    """Return the settings that say what a run trains, whatever its seed, its budget and its machine are."""
+    settings = []
+    for name, value in run.settings.items():
+        is_of_training = name == WORKERS or name.startswith(("algorithm", "problem", "data", "faults"))
+        if is_of_training and run.roles.get(name) != REPETITION:
+            settings.append((name, value))
+    return frozenset(settings)
+
+
+def _find_easiest(learners: Sequence[Learner], design: Design) -> Learner:
+    """Return the row with the worst level among the best rows of all conditions. The top of this file defines them."""
+    learner_by_row = {id(learner.row): learner for learner in learners}
+    best = []
+    for condition in design.split([learner.row for learner in learners], [CLOCK, *design.condition_factors]):
+        rivals = [learner_by_row[id(row)] for row in condition.cells]
+        rivals.sort(key=lambda learner: learner.level)
+        better_half = rivals[: max(2, len(rivals) // 2)]
+        best += [learner for learner in rivals if learner.level <= better_half[-1].halfway]
+    return max(best, key=lambda learner: learner.level)
+
+
+def _make_target(goal: Target, level: float) -> Target:
+    """Return the target at a `Learner`'s level, rounded to the easier side."""
     rounding_up = Context(prec=DIGITS, rounding=ROUND_CEILING)
-    return float(rounding_up.create_decimal(repr(level)))  # without `repr`, 0.1 is 0.1000...055 and rounds to 0.1001
+    rounded = float(rounding_up.create_decimal(repr(level)))  # without `repr`, 0.1 is 0.1000...055 and rounds to 0.1001
+    return replace(goal, value=-rounded if goal.rises else rounded)
 
 
-def _describe_level(target: Target, counted: Sequence[Cell], num_rows: int) -> str:
-    """Return words that tell which rows the target was taken from, such as "the row's final loss"."""
-    num_better = sum(target.gap({LOSS: _find_final_loss(row)}) <= 0 for row in counted)  # they end at or below it
-    if num_rows == 1:
-        return "the row's final loss"
-    if num_better == 1:
-        return "the final loss of the only row that counts"
-    if num_better == num_rows:
-        return f"the worst final loss of the {num_rows} rows"
-    return f"the worst final loss of the {num_better} best rows"
+def _name_row(row: Cell, design: Design) -> str:
+    """Return a row's method and condition, such as "local_sgd(period=4) with 16 workers"."""
+    method = design.name_method(row)
+    condition = design.name_condition(design.get_values(row, design.condition_factors))
+    return f"{method} with {condition}" if condition else method
 
 
-def _has_history(run: Run) -> bool:
-    """Return whether a run can be measured against a target. One that diverged at once needs no loss for that."""
+def _has_history(run: Run, goal: Target) -> bool:
+    """Return whether a run can be measured against a target. One that diverged at once needs no curve for that."""
     _, damaged = with_readable_rows([run])
-    return not damaged and (run.has_blown_up or bool(_list_losses(run)))
+    return not damaged and (run.has_blown_up or bool(_list_values(run, goal.metric)))
 
 
 def _can_win(row: Cell) -> bool:
     return not row.has_blown_up and not any(has_invalid_time(run.summary) for run in row.runs)
 
 
-def _has_curves(row: Cell) -> bool:
-    return all(len(_list_losses(run)) > FEWEST_EVALUATIONS for run in row.runs)
+def _has_curves(row: Cell, goal: Target) -> bool:
+    return all(len(_list_values(run, goal.metric)) > FEWEST_EVALUATIONS for run in row.runs)
 
 
-def _has_learned(row: Cell) -> bool:
-    curves = map(_list_losses, row.runs)
-    return all(losses[0] - losses[-1] > LEAST_FALL * abs(losses[0]) for losses in curves)
-
-
-def _find_final_loss(row: Cell) -> float:
-    """Return the final loss of a row's worst seed."""
-    return max(_list_losses(run)[-1] for run in row.runs)
-
-
-def _find_halfway_loss(row: Cell) -> float:
-    """Return the highest loss in the second half of a row's runs."""
-    losses = []
-    for run in row.runs:
-        curve = [evaluation for evaluation in run.evaluations if LOSS in evaluation]
-        half = curve[-1]["progress/sample"] / 2
-        losses += [evaluation[LOSS] for evaluation in curve if evaluation["progress/sample"] >= half]
-    return max(losses)
-
-
-def _list_losses(run: Run) -> list[float]:
-    """Return the losses of a run's evaluations; none if its history is damaged, since a table can do without it."""
+def _list_values(run: Run, metric: str) -> list[float]:
+    """Return the values of a run's evaluations; none if its history is damaged, since a table can do without it."""
     try:
-        return [row[LOSS] for row in run.evaluations if LOSS in row]
+        return [row[metric] for row in run.evaluations if metric in row]
     except UserError:
         return []

@@ -2,18 +2,19 @@
 
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from difflib import get_close_matches
-from typing import Literal
+from typing import Any, Literal
 
 from harness.compare.reading.naming import distinguished
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped, with_readable_rows
+from harness.compare.reading.settings import read_target
 from harness.errors import UserError
 from harness.records.judging import AT_TARGET
-from harness.records.metrics import Summary, retarget
+from harness.records.metrics import COMMON_KEYS, Summary, retarget
 from harness.target import Target, drop_crossing
 
 Wanted = Target | str | float  # a target, a text such as "eval/accuracy>=0.9", or a value of each run's own metric
@@ -35,7 +36,9 @@ def with_target(runs: Sequence[Run], wanted: Wanted, option: str) -> tuple[list[
     runs, skipped = with_readable_rows(runs)
     measured = []
     for run in runs:
-        target = _resolve_target(wanted, run.target, option)
+        # Earlier versions have recorded a metric without a value only in the configuration.
+        run_target = read_target(run.config) if run.target.level is None else run.target
+        target = _resolve_target(wanted, run_target, option)
         if target.metric in _list_metrics(run):
             measured.append(retargeted(run, target))
         elif run.is_script:
@@ -46,6 +49,23 @@ def with_target(runs: Sequence[Run], wanted: Wanted, option: str) -> tuple[list[
         hint = _suggest_metrics(target.metric, runs)
         raise UserError(f"{option}{wanted}: no run has a curve of {target.metric}: {hint}")
     return distinguished(measured), skipped
+
+
+def with_stored_targets(runs: Sequence[Run], records: Sequence[Mapping[str, Any]]) -> list[Run]:
+    """Return the runs, measured against the targets that a stored table has chosen for them.
+
+    Choosing anew would compare times to different targets, since the choice depends on the curves and on the release.
+    """
+    record_by_problem = {record.get("problem"): record for record in records if record.get("target")}
+    measured = []
+    for run in runs:
+        record = record_by_problem.get(run.problem, {})
+        if record.get("target_reason") and run.target.level is None:
+            target = _resolve_target(record["target"], run.target, "the stored target ")
+            measured.append(run.changed(summary=summarize_at(run, target), target_reason=record["target_reason"]))
+        else:
+            measured.append(run)
+    return measured
 
 
 def retargeted(run: Run, target: Target) -> Run:
@@ -77,6 +97,8 @@ def summarize_at(run: Run, target: Target) -> Summary:
         UserError: if the run's history cannot be read.
     """
     summary = retarget(dict(run.summary), [dict(row) for row in run.evaluations], target)
+    if target.metric != run.target.metric:  # the recorded common value is one of the other metric
+        summary = {key: value for key, value in summary.items() if key not in COMMON_KEYS}
     if run.status == "diverged" and summary.get("target/time_s"):
         return drop_crossing(summary)  # a run that diverged later has not reached the target
     if "time/run_s" not in summary:  # a run that was resumed on the other clock has no times
@@ -119,8 +141,6 @@ def _resolve_target(requested: Wanted, run_target: Target, option: str) -> Targe
 
 
 def _identify_target(target: Target) -> tuple:
-    if target.level is None:
-        return ()
     return target.metric, target.level, target.rises
 
 

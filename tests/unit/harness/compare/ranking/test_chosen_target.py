@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from dataclasses import asdict
 
 import pytest
 from trained_runs import curve, write_baseline, write_trained
@@ -13,9 +14,10 @@ from harness.compare.reading.runs import read_runs
 from harness.compare.reports.records import records
 from harness.compare.reports.upload import describe_comparison
 from harness.records.record import Record
-from harness.target import Target
+from harness.target import KEYS, Target
 
 NO_TARGET = Target(None)
+DILOCOS_LEVEL = "what diloco has after three quarters of its run"
 ALONE = "the workers exchanged nothing: each trained alone, and the result is the average of their models"
 
 
@@ -33,33 +35,38 @@ def read_table(folder, **options):
     return title, sentences[0][1], comparison.to_dataframe()
 
 
+def read_level(folder):
+    """Return the value of the target that a folder's only table has chosen."""
+    return float(read_table(folder)[2]["target"][0].split()[-1])
+
+
 def test_a_faster_epoch_that_learns_less_does_not_win_in_any_output(tmp_path, capsys):
     baseline = write_baseline(tmp_path, "sgd", curve(2, 4.0), target=NO_TARGET)
     add(tmp_path, "ddp", 1.0, 2.5, baseline=baseline)
-    add(tmp_path, "diloco", 0.5, 10, baseline=baseline)
+    add(tmp_path, "diloco", 0.5, 7.5, baseline=baseline)
     title, conclusion, table = read_table(tmp_path)
-    assert title.endswith("train/loss <= 0.5 (no target was set, so this is the worst final loss of the 2 rows)")
+    assert title.endswith(f"train/loss <= 0.5 (no target was set, so this is {DILOCOS_LEVEL})")
     assert "ddp is the fastest" in conclusion
     assert table["algorithm"].tolist() == ["ddp", "diloco"]
     assert table["simulated_outcome"].tolist() == ["won", "lost"]
     assert table["target_reason"][0] in title
-    assert table["simulated_time_s"].tolist() == pytest.approx([2.5, 5])
-    assert table["simulated_time_to_target_speedup"].tolist() == pytest.approx([8 / 2.5, 8 / 5])
-    assert table["simulated_statistical_efficiency"].tolist() == pytest.approx([0.8, 0.2])
-    assert table["simulated_final_loss"].tolist() == pytest.approx([0.2, 0.5])
+    assert table["simulated_time_s"].tolist() == pytest.approx([2.5, 3.75])
+    assert table["simulated_time_to_target_speedup"].tolist() == pytest.approx([8 / 2.5, 8 / 3.75])
+    assert table["simulated_statistical_efficiency"].tolist() == pytest.approx([0.8, 2 / 7.5])
+    assert table["simulated_final_loss"].tolist() == pytest.approx([0.2, 3 / 7])
     assert table["simulated_time_per_epoch_s"].tolist() == pytest.approx([1, 0.5])
-    assert table["simulated_common_value"].tolist() == pytest.approx([0.2, 0.5])
+    assert table["simulated_common_value"].tolist() == pytest.approx([0.2, 3 / 7])
 
     assert read_table(tmp_path, target=0.5)[2]["simulated_time_s"].tolist() == table["simulated_time_s"].tolist()
     paper = twinclock.compare(tmp_path).to_markdown()
-    assert "the worst final loss of the 2 rows" in paper and "| time per epoch" in paper
+    assert DILOCOS_LEVEL in paper and "| time per epoch" in paper
     (part,) = describe_comparison(read_runs([tmp_path])[0])[1]
     assert ("ranked by", title) in part.headlines
 
     conclude(tmp_path)
     printed = capsys.readouterr().out
     assert title in printed and "\n1 ddp" in printed
-    assert "the worst final loss of the 2 rows" in (tmp_path / "report.html").read_text()
+    assert DILOCOS_LEVEL in (tmp_path / "report.html").read_text()
     for path in tmp_path.rglob("summary.json"):
         assert json.loads(path.read_text()).keys().isdisjoint(["target/value", "speedup/time_to_target"])
 
@@ -67,24 +74,25 @@ def test_a_faster_epoch_that_learns_less_does_not_win_in_any_output(tmp_path, ca
 @pytest.mark.parametrize(
     ("needs", "level", "whose"),
     [
-        ([2.5], "0.2", "the row's final loss"),
-        ([2.5, 10, 90], "0.5", "the worst final loss of the 2 best rows"),
-        ([2.5, 2.5, 2.5, 90], "0.2", "the worst final loss of the 3 best rows"),
-        ([2.5, 3, 5, 10, 90], "0.3334", "the worst final loss of the 3 best rows"),
-        ([2.5, 2.5, 40, 50, 90], "0.2", "the worst final loss of the 2 best rows"),
-        ([2.5, 5], "0.3334", "the worst final loss of the 2 rows"),
-        ([2.5, 5000], "0.2", "the final loss of the only row that counts"),
+        ([2.5], "0.25", "method0"),
+        ([2.5, 10, 90], "0.5715", "method1"),
+        ([2.5, 2.5, 2.5, 90], "0.25", "method0"),
+        ([2.5, 3, 5, 10, 90], "0.4", "method2"),
+        ([2.5, 2.5, 40, 50, 90], "0.25", "method0"),
+        ([2.5, 5], "0.4", "method1"),
+        ([2.5, 5000], "0.25", "method0"),
     ],
 )
-def test_the_target_is_the_worst_final_loss_in_the_better_half(tmp_path, needs, level, whose):
+def test_the_target_is_the_worst_level_in_the_better_half(tmp_path, needs, level, whose):
     for number, epochs in enumerate(needs):
         add(tmp_path, f"method{number}", 1.0, epochs)
-    assert read_table(tmp_path)[0].endswith(f"<= {level} (no target was set, so this is {whose})")
+    reason = f"no target was set, so this is what {whose} has after three quarters of its run"
+    assert read_table(tmp_path)[0].endswith(f"<= {level} ({reason})")
 
 
 def test_a_second_network_does_not_move_the_target_and_all_seeds_reach_it(tmp_path):
     for latency_s in (0.001, 0.002):
-        for seed, needs in enumerate((5, 10)):
+        for seed, needs in enumerate((5, 7.5)):
             add(tmp_path, "ddp", 1.0, 2.5, latency_s=latency_s, seed=seed)
             add(tmp_path, "diloco", 0.5, needs, latency_s=latency_s, seed=seed)
     title, _, table = read_table(tmp_path)
@@ -92,14 +100,130 @@ def test_a_second_network_does_not_move_the_target_and_all_seeds_reach_it(tmp_pa
     assert table["simulated_runs_reached"].tolist() == [2, 2, 2, 2]
 
 
-@pytest.mark.parametrize("needs", [10.05, 13])
+@pytest.mark.parametrize("needs", [10.05, 13, 19])
 def test_a_fast_row_that_learns_almost_as_much_wins(tmp_path, needs):
     add(tmp_path, "all_reduce", 3.0, 10)
     add(tmp_path, "ddp", 3.3, 10)
     add(tmp_path, "local_sgd", 1.0, needs)
+    assert "local_sgd is the fastest" in read_table(tmp_path)[1]
+
+
+@pytest.mark.parametrize("trial", [{}, {"seed": 7}, {"kind": "real"}, {"hardware": "cpu"}], ids=str)
+def test_a_short_trial_does_not_move_the_target(tmp_path, trial):
+    for name, epoch_s, needs in (("ddp", 1.0, 2.5), ("diloco", 0.5, 7.5)):
+        add(tmp_path, name, epoch_s, needs)
+        short = curve(needs, epoch_s, epochs=1)
+        config = {"budget": {"epochs": 1.0}, "hardware": {"network": {"latency_s": 0.0}}}
+        write_trained(tmp_path / f"trial of {name}", name, short, None, NO_TARGET, config, **trial)
+    assert "<= 0.5 " in read_table(tmp_path)[0]
+
+
+def test_a_slow_network_with_the_same_budget_of_seconds_is_no_trial(tmp_path):
+    for latency_s, epochs in ((0.001, 10), (0.1, 2)):
+        config = {"budget": {"epochs": None, "seconds": 10}, "hardware": {"network": {"latency_s": latency_s}}}
+        write_trained(tmp_path / str(epochs), "ddp", curve(1.5, 10 / epochs, epochs), None, NO_TARGET, config)
+    title, _, table = read_table(tmp_path)
+    assert "<= 0.5 " in title
+    assert table["simulated_runs_reached"].tolist() == [1, 1]
+
+
+def test_every_condition_in_which_something_learns_has_a_winner(tmp_path):
+    for workers, needs in ((2, 1), (4, 2), (16, 30), (64, 5000)):
+        add(tmp_path, "all_reduce", 3.0, needs, workers=workers)
+        add(tmp_path, "local_sgd", 1.0, needs, workers=workers)
+    title, _, table = read_table(tmp_path)
+    assert "<= 0.8 " in title and "with 16 workers" in title
+    won = table[table["simulated_outcome"] == "won"]
+    assert won["algorithm"].tolist() == ["local_sgd"] * 3
+    assert won["num_workers"].tolist() == [2, 4, 16]
+
+
+def test_each_clock_has_a_result(tmp_path):
+    for name in ("hogwild", "downpour"):
+        add(tmp_path, name, 1.0, 1)
+        add(tmp_path, name, 1.0, 7.5, kind="real")
+    table = read_table(tmp_path)[2]
+    assert table["real_runs_reached"].tolist() == table["simulated_runs_reached"].tolist() == [1, 1]
+
+
+@pytest.mark.parametrize(("name", "place", "loss"), [("good", 22, 0.95), ("good", 40, 0.4), ("poor", 40, 0.01)])
+def test_one_outlier_does_not_let_a_poor_row_set_the_target(tmp_path, name, place, loss):
+    curves = {"best": curve(0.5, rows=40), "good": curve(0.6, rows=40), "poor": curve(50, rows=40)}
+    curves[name][place]["train/loss"] = loss
+    for method, rows in curves.items():
+        write_trained(tmp_path / method, method, rows, None, NO_TARGET)
+    assert read_level(tmp_path) < 0.15
+
+
+def test_the_row_that_sets_the_target_is_not_marked_for_ending_too_soon(tmp_path, capsys):
+    rows = curve(2.5, rows=40)
+    for place, row in enumerate(rows[1:]):
+        row["train/loss"] += 0.01 * (-1) ** place
+    write_trained(tmp_path / "noisy", "ddp", rows, None, NO_TARGET)
+    add(tmp_path, "fsdp", 1.0, 1)
+    conclude(tmp_path)
+    printed = capsys.readouterr().out
+    assert "what ddp has" in printed and "(^)" not in printed
+
+
+def add_with_metric(folder, name, epoch_s, values, target, is_recorded=True):
+    """Write a run that was given only a metric, which takes `values(epoch)`."""
+    rows = [row | {target.metric: values(row["progress/epoch"])} for row in curve(2.5, epoch_s, rows=40)]
+    record = Record(write_trained(folder / name, name, rows, None, target))
+    record.amend({"config": record.manifest()["config"] | {"target": asdict(target)}})
+    if not is_recorded:  # earlier releases had the metric only in the configuration
+        record.finish({key: value for key, value in record.summary().items() if key not in KEYS}, "finished")
+
+
+@pytest.mark.parametrize("is_recorded", [True, False])
+def test_a_metric_without_a_value_ranks_the_table_and_a_row_that_overfits_loses(tmp_path, is_recorded):
+    target = Target(None, "eval/loss")
+    add_with_metric(tmp_path, "steady", 1.0, lambda epoch: 2 - epoch / 10, target, is_recorded)
+    add_with_metric(tmp_path, "overfits", 0.1, lambda epoch: 1 + abs(epoch - 2) / 2, target, is_recorded)
+    title, _, table = read_table(tmp_path)
+    assert "time until eval/loss <= 1.25 " in title
+    assert table["algorithm"].tolist() == ["steady", "overfits"]
+    assert table["simulated_runs_reached"].tolist() == [1, 0]
+    assert read_table(tmp_path, target=1.5)[0].endswith("eval/loss <= 1.5")
+
+
+@pytest.mark.parametrize("target", [Target(0.4, "eval/accuracy"), Target(None, "eval/score", mode="max")], ids=repr)
+def test_a_rising_metric_without_a_value_ranks_the_table(tmp_path, capsys, target):
+    add_with_metric(tmp_path, "ddp", 1.0, lambda epoch: epoch / 10, target)
+    add_with_metric(tmp_path, "diloco", 0.5, lambda epoch: epoch / 70, target)
+    title, _, table = read_table(tmp_path)
+    assert f"time until {target.metric} >= 0.1071 " in title  # 7.5 / 70, rounded down
+    assert table["algorithm"].tolist() == ["ddp", "diloco"]
+    assert table["simulated_time_s"].tolist() == pytest.approx([1.071, 0.5 * 70 * 0.1071])
+    conclude(tmp_path)
+    assert "0.143" in capsys.readouterr().out  # the final value of diloco
+
+
+def test_a_metric_whose_name_hides_that_it_should_rise_gets_a_hint_and_no_winner(tmp_path):
+    add_with_metric(tmp_path, "ddp", 1.0, lambda epoch: epoch / 10, Target(None, "eval/score"))
+    add_with_metric(tmp_path, "diloco", 0.5, lambda epoch: epoch / 70, Target(None, "eval/score"))
     title, conclusion, _ = read_table(tmp_path)
-    assert "the worst final loss of the 3 rows" in title
-    assert "local_sgd is the fastest" in conclusion
+    assert "set target.mode=max if it should rise" in title
+    assert "names no winner" in conclusion
+
+
+def test_runs_with_different_metrics_have_different_tables(tmp_path):
+    add(tmp_path, "ddp", 1.0, 2.5)
+    add_with_metric(tmp_path, "diloco", 1.0, lambda epoch: epoch / 10, Target(None, "eval/accuracy"))
+    targets = twinclock.compare(tmp_path).to_dataframe()["target"]
+    assert sorted(targets) == ["eval/accuracy >= 0.75", "train/loss <= 0.25"]
+
+
+def test_a_stored_table_is_asserted_at_the_target_that_it_has_chosen(tmp_path):
+    folder = add(tmp_path / "runs", "ddp", 1.0, 2.5)
+    (row,) = records(read_runs([folder])[0])
+    row |= {"target": "train/loss <= 0.2", "simulated_time_s": 10.0}  # an earlier release chose the final loss
+    stored = tmp_path / "table.json"
+    stored.write_text(json.dumps([{key: value for key, value in row.items() if not key.endswith("_per_s")}]))
+    arguments = command.parser().parse_args([str(folder), "--assert-within", "0.1", str(stored)])
+    assert command.compare(arguments) == 0
+    Record(folder).rewrite(curve(5, rows=40))
+    assert command.compare(arguments) == 1
 
 
 def test_rows_that_miss_the_target_with_equal_losses_are_ordered_by_their_time(tmp_path):
@@ -124,9 +248,9 @@ def test_a_row_that_ended_before_the_leader_reached_the_target_gets_a_run_that_d
     add(tmp_path, "diloco", 0.1, 10)
     comparison = twinclock.compare(tmp_path)
     assert comparison.winners["outcome"].tolist() == ["undecided"]
-    assert "target.value=0.2 " in comparison.undecided[0]
+    assert "target.value=0.25 " in comparison.undecided[0]
     (sentences,) = comparison.answers.values()
-    assert "compare with target=0.2" in dict(sentences)["to decide"]
+    assert "compare with target=0.25" in dict(sentences)["to decide"]
 
 
 @pytest.mark.parametrize(
