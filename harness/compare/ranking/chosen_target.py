@@ -9,7 +9,8 @@ level is as good as what the better half's last row had halfway to its own. Othe
 much would just miss. The target is the easiest level of all conditions, so that each of them has a result.
 
 A row does not count if it cannot win, has too few evaluations, has hardly improved or has lost its level again. Neither
-does a trial, whose training has also run for longer. If no row is left, the table is ranked by throughput.
+does a trial: a row whose training has also run for longer, or a single run that is shorter than a sweep beside it.
+If no row is left, the table is ranked by throughput.
 """
 
 import math
@@ -44,11 +45,13 @@ class Learner:
     Args:
         level: the value after the fraction `LEVEL_AT` of the samples.
         halfway: the value after half as many samples.
+        training: the settings that say what the row trains, whatever its seeds, its budget and its machine are.
     """
 
     row: Cell
     level: float
     halfway: float
+    training: frozenset
 
 
 def choose_target(runs: Sequence[Run]) -> list[Run]:
@@ -131,28 +134,45 @@ def _find_learners(rows: Sequence[Cell], goal: Target) -> list[Learner]:
             continue
         target = _make_target(goal, level)
         if not any(target.has_collapsed(run.evaluations) for run in row.runs):
-            learners.append(Learner(row, level, max(halfways)))
+            learners.append(Learner(row, level, max(halfways), _identify_training(row.first_run)))
     return learners
 
 
 def _drop_trials(learners: Sequence[Learner]) -> list[Learner]:
-    """Return the rows that have the budget of their training's longest row.
+    """Return the rows that are no trials: no row of their training is longer, and for a single run, no job of a sweep.
 
     Equal budgets may give different numbers of samples, as `budget.seconds` does on two networks. Neither is a trial.
     """
-    learners_by_training: dict[frozenset, list[Learner]] = {}
-    for learner in learners:
-        learners_by_training.setdefault(_identify_training(learner.row.first_run), []).append(learner)
+    longest_by_training: dict[frozenset, Cell] = {}
+    longest_job = None
+    for learner in sorted(learners, key=lambda learner: _count_samples(learner.row)):  # the longest is entered last
+        longest_by_training[learner.training] = learner.row
+        if _is_of_sweep(learner.row):
+            longest_job = learner.row
     kept = []
-    for alike in learners_by_training.values():
-        longest = max(alike, key=lambda learner: max(learner.row.values("progress/sample"), default=0))
-        budget = extent(longest.row.first_run.config)
-        kept += [learner for learner in alike if extent(learner.row.first_run.config) == budget]
+    for learner in learners:
+        is_trial = _has_shorter_budget(learner.row, longest_by_training[learner.training])
+        if longest_job and not _is_of_sweep(learner.row):
+            is_trial |= _has_shorter_budget(learner.row, longest_job)
+        if not is_trial:
+            kept.append(learner)
     return kept
 
 
+def _has_shorter_budget(row: Cell, other: Cell) -> bool:
+    is_shorter = _count_samples(row) < _count_samples(other)
+    return is_shorter and extent(row.first_run.config) != extent(other.first_run.config)
+
+
+def _count_samples(row: Cell) -> float:
+    return max(row.values("progress/sample"), default=0)
+
+
+def _is_of_sweep(row: Cell) -> bool:
+    return any(run.manifest.get("group") for run in row.runs)
+
+
 def _identify_training(run: Run) -> frozenset:
-    """Return the settings that say what a run trains, whatever its seed, its budget and its machine are."""
     settings = []
     for name, value in run.settings.items():
         is_of_training = name == WORKERS or name.startswith(("algorithm", "problem", "data", "faults"))
@@ -168,7 +188,10 @@ def _find_easiest(learners: Sequence[Learner], design: Design) -> Learner:
     for condition in design.split([learner.row for learner in learners], [CLOCK, *design.condition_factors]):
         rivals = [learner_by_row[id(row)] for row in condition.cells]
         rivals.sort(key=lambda learner: learner.level)
-        better_half = rivals[: max(2, len(rivals) // 2)]
+        # Rows of one training, as with two intervals of checkpoints, count once. The sort leaves the worst of them.
+        rival_by_training = {learner.training: learner for learner in rivals}
+        ordered = sorted(rival_by_training.values(), key=lambda learner: learner.level)
+        better_half = ordered[: max(2, len(ordered) // 2)]
         best += [learner for learner in rivals if learner.level <= better_half[-1].halfway]
     return max(best, key=lambda learner: learner.level)
 

@@ -118,6 +118,24 @@ def test_a_short_trial_does_not_move_the_target(tmp_path, trial):
     assert "<= 0.5 " in read_table(tmp_path)[0]
 
 
+@pytest.mark.parametrize(("group", "level"), [(None, 0.5), ("another sweep", 0.8)])
+def test_a_short_run_under_another_condition_moves_the_target_only_if_it_is_of_a_sweep(tmp_path, group, level):
+    for name, epoch_s, needs in (("ddp", 1.0, 2.5), ("diloco", 0.5, 7.5)):
+        Record(add(tmp_path, name, epoch_s, needs)).amend({"group": "sweep"})
+    config = {"budget": {"epochs": 1.0}, "hardware": {"network": {"latency_s": 0.0}}}
+    short = write_trained(tmp_path / "short", "gossip", curve(3, epochs=1), None, NO_TARGET, config, workers=8)
+    Record(short).amend({"group": group})
+    assert read_level(tmp_path) == pytest.approx(level, abs=1e-3)  # the target is rounded up to four digits
+
+
+def test_two_rows_of_one_training_do_not_fill_the_better_half(tmp_path):
+    for name, needs in (("ddp", 1), ("diloco", 7.5)):
+        for every in (1, 2):
+            config = {"checkpoint": {"every_epochs": every}}
+            write_trained(tmp_path / f"{name}{every}", name, curve(needs), None, NO_TARGET, config)
+    assert read_level(tmp_path) == 0.5
+
+
 def test_a_slow_network_with_the_same_budget_of_seconds_is_no_trial(tmp_path):
     for latency_s, epochs in ((0.001, 10), (0.1, 2)):
         config = {"budget": {"epochs": None, "seconds": 10}, "hardware": {"network": {"latency_s": latency_s}}}
