@@ -12,6 +12,7 @@ from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
 from harness.runner.advice.summary import add_advice_
 from harness.runner.baselines.comparison import find_baselines
+from harness.runner.baselines.taken_target import list_target_notes, take_target
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup
 from harness.runner.data_turns import take_turn_to_load
@@ -53,7 +54,8 @@ def run_config(
             setup, notes = check_setup(setup)  # 2. check
 
         setup = add_own_steps(setup, progress)
-        setup, info, notes = folder.accept(setup, notes)
+        setup = take_target(setup, progress, folder.resumes)
+        setup, info, notes = folder.accept(setup, [*notes, *list_target_notes(setup)])
 
         with open_recording(setup, info, notes, folder.resumes, screen) as recording:
             references = None

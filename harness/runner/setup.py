@@ -31,6 +31,7 @@ from harness.settings.from_environment import FromEnvironment
 from harness.settings.invocation import Invocation
 from harness.settings.resolvers import MINIBATCH
 from harness.target import Target
+from harness.tuning.level import Learning
 
 
 @dataclass(frozen=True)
@@ -53,6 +54,7 @@ class Setup:
         budget_recipe: the recipe that has given the run its epochs; None if no recipe has.
         stable_fraction: the fraction of the default learning rate that is stable on the run's data.
         divided_totals: the totals that `${per_worker:...}` divides among the workers, by their settings.
+        taken_from: the sequential run from which a tuning has taken the target; None if it has taken none.
     """
 
     algorithm: Algorithm
@@ -74,6 +76,7 @@ class Setup:
     budget_recipe: Recipe | None = field(default=None, compare=False, repr=False, kw_only=True)
     stable_fraction: float = field(default=1.0, compare=False, repr=False, kw_only=True)
     divided_totals: Mapping[str, int] = field(default_factory=dict, compare=False, repr=False, kw_only=True)
+    taken_from: Learning | None = field(default=None, compare=False, repr=False, kw_only=True)
 
     @property
     def num_workers(self) -> int:

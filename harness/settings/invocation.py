@@ -19,15 +19,23 @@ RUN_PART = "run"
 BASELINE_PART = "baseline"
 
 
+def replace_overrides(overrides: Sequence[str], new: Sequence[str]) -> list[str]:
+    """Return overrides with new ones at their end, and without the earlier ones of the same keys."""
+    keys = {word.partition("=")[0] for word in new}
+    return [*(word for word in overrides if word.lstrip("+").partition("=")[0] not in keys), *new]
+
+
 @dataclass(frozen=True)
 class Invocation:
     """The folder, the options and the command line of a run, none of which are among its settings.
 
     Args:
         config: a configuration with Hydra's own section, or None if Hydra has composed none.
+        added: overrides that the harness has chosen, and that printed commands carry as if they had been typed.
     """
 
     config: DictConfig | None
+    added: tuple[str, ...] = ()
 
     @classmethod
     def current(cls) -> "Invocation":
@@ -102,7 +110,11 @@ class Invocation:
     @property
     def overrides(self) -> list[str]:
         """The settings and options that were typed, without Hydra's own."""
-        return as_written(self.hydra.overrides.task)
+        return replace_overrides(as_written(self.hydra.overrides.task), self.added)
+
+    def add_overrides(self, overrides: Sequence[str]) -> "Invocation":
+        """Return the same invocation with further overrides, which replace the typed ones of their keys."""
+        return Invocation(self.config, (*self.added, *overrides))
 
     @property
     def slurm_overrides(self) -> list[str]:

@@ -14,7 +14,7 @@ _Found = TypeVar("_Found")
 
 @dataclass(frozen=True)
 class Trial:
-    """One training run that ends soon after the target.
+    """One training run that ends soon after the target. If it has none, it trains for all its `stop_epochs`.
 
     Args:
         case: identifies everything about the run except the other fields here.
@@ -39,6 +39,8 @@ class Result:
         is_refused: whether the trial's settings cannot run at all.
         record: the folder of the trial's record, if it has one.
         is_cut_short: whether the trial reached the target, but was stopped before it could show that it holds it.
+        initial, halfway: for a trial without a target, the metric of the initial model, and that halfway through the
+            budget on the monotone fit.
     """
 
     epochs: float = math.inf
@@ -49,6 +51,8 @@ class Result:
     is_refused: bool = False
     record: str = ""
     is_cut_short: bool = False
+    initial: float | None = None
+    halfway: float | None = None
 
     @property
     def reached(self) -> bool:

@@ -35,6 +35,7 @@ from harness.runner.advice.summary import advise_on_speedup_
 from harness.runner.baselines.comparison import find_baselines, summarize_speedups
 from harness.runner.baselines.references import ROLES, Reference, References
 from harness.runner.baselines.search import ROUNDING
+from harness.runner.baselines.taken_target import take_target
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup
 from harness.runner.data_turns import take_turn_to_load
@@ -88,6 +89,7 @@ def train_baselines(config: DictConfig) -> None:
             setup, _ = check_setup(build_setup(config))
         if setup.settings.baseline == "fresh":  # no baseline outlasts its sweep, and the sweep trains it once
             setup = replace(setup, settings=replace(setup.settings, baseline="auto"))
+        setup = take_target(setup, Progress(Terminal()))
         references = find_baselines(setup, Progress(Terminal()), None).complete_for_job(outcome)
         content = {"command_id": setup.invocation.sweep.command_id, "problem_id": identify_problem(setup)}
         write_baselines(record.directory / FILE, content | {"runs": references.by_role})

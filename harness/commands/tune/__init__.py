@@ -1,6 +1,7 @@
 """`twinclock tune`: tunes each algorithm, and finds the fastest algorithm and number of workers.
 
 cases       the rows of the answer, from the command line
+targets     the trials that give them a target, if they have none
 study       the trials that tune them, and the runs with fresh seeds; `harness.tuning` has the searches
 executing   one trial or run, in any process
 pool        the processes that run trials; journal records the finished trials

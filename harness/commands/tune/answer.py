@@ -251,6 +251,8 @@ def _list_winning_settings(winner: Winner) -> list[str]:
     overrides = as_overrides(winner.settings)
     if seed != settings.seed:
         overrides.append(f"seed={seed}")
+    if run.taken_from is not None:
+        overrides.append(run.taken_from.format_override(settings.target))
     overrides += suggest_stream_length(run)
     overrides.append(f"budget.epochs={run.epochs:g}")
     if run.settings.budget.until_target:

@@ -25,6 +25,7 @@ from harness.runner.identity import describe_run
 from harness.runner.prediction.checks import describe_lack_of_losses
 from harness.runner.setup import Setup
 from harness.settings.composing import composed, quoted
+from harness.settings.invocation import replace_overrides
 from harness.settings.mistakes import MISTAKES, sentence
 from harness.tuning.settings import Question
 from harness.tuning.trials import RATE, Settings
@@ -72,6 +73,10 @@ class Case:
     def with_workers(self, num_workers: int) -> "Case":
         """Return the same case with another number of workers."""
         return replace(self, overrides=(*_drop_keys(self.overrides, WORKERS), f"{WORKERS}={num_workers}"))
+
+    def with_overrides(self, overrides: Sequence[str]) -> "Case":
+        """Return the same case with further overrides, which replace the earlier ones of their keys."""
+        return replace(self, overrides=tuple(replace_overrides(self.overrides, overrides)))
 
 
 @dataclass(frozen=True)

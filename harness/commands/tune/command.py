@@ -26,6 +26,7 @@ from harness.commands.tune.recipes import offer_recipes, write_recipes
 from harness.commands.tune.repeats import Repeats
 from harness.commands.tune.scaling import Scaling, scalings
 from harness.commands.tune.study import grouped, study
+from harness.commands.tune.targets import take_targets
 from harness.commands.unneeded_devices import hide_devices_from_runs, needs_devices
 from harness.commands.workspaces import end_with_workspace, update_runs
 from harness.environment.limits import count_usable_cores
@@ -176,7 +177,7 @@ def _run_study(
     forecast = Forecast()
     slurm_overrides = select_slurm_overrides(options.settings)
 
-    def search() -> Search[list[Answered]]:
+    def search(rows: Sequence[Row]) -> Search[list[Answered]]:
         winners = yield from study(rows, options.seeds, folder / "runs", progress.say, forecast)
         contests = [Contest(group, slurm_overrides) for group in grouped(winners, lambda winner: winner.row.contest)]
         fits = yield from together([scalings(contest) for contest in contests])
@@ -201,7 +202,8 @@ def _run_study(
             pools = [partial(cluster.run_trials, folder / "jobs", most) for most in most_gpus]
         journal = Journal(folder)
         run = partial(_run_trials, journal=journal, pools=pools, forecast=forecast, show_progress=show_progress)
-        answers = driven(search(), partial(_answer_trials, journal=journal, repeats=Repeats(rows), run=run))
+        rows = driven(take_targets(rows, progress.say), run)
+        answers = driven(search(rows), partial(_answer_trials, journal=journal, repeats=Repeats(rows), run=run))
         show_progress()  # a resumed tuning may have run no trial
     for contest, _ in answers:
         contest.amend_records()

@@ -36,6 +36,8 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
     """Yield the answer, as pairs of a label and a sentence."""
     best = contest.rows[0]
     baseline = contest.baseline
+    if contest.setup.taken_from is not None:
+        yield "target", f"none was set; {contest.setup.taken_from.explain(contest.setup.settings.target)}"
     if contest.setup.timed_as is not None:
         yield "timed as", describe_sources(contest.setup)
     if contest.setup.scaling.note:

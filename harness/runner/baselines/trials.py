@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from rich.console import Console
 
-from harness.budget import USUAL_EPOCHS, Budget
+from harness.budget import USUAL_EPOCHS, USUAL_OBSERVATIONS, Budget
 from harness.environment.hidden import scrubbed
 from harness.errors import TwinclockError, UserError, require
 from harness.records.outcome import Outcome
@@ -13,8 +13,9 @@ from harness.runner.checks.budget import why_length_matters, why_no_early_end
 from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.runner.setup import Setup
-from harness.target import GIVEN_UP
+from harness.target import GIVEN_UP, Target
 from harness.terminal.progress import Progress
+from harness.tuning.level import read_halfway
 from harness.tuning.settings import Tuned
 from harness.tuning.trials import Result
 
@@ -28,7 +29,6 @@ def why_not_tunable(setup: Setup) -> str:
     target = setup.settings.target
     reasons = {
         f"{name} trains no model, or several: choose another algorithm": setup.algorithm.compared_with != "sgd",
-        "there is no target: set target.loss, or target.metric and target.value": target.level is None,
         "target.resolution is null: leave it out": target.resolution is None,
         "hardware=torchrun has ranks for one run only: use hardware=cpu or gpus": setup.hardware.joins_world,
     }
@@ -57,6 +57,11 @@ def stop_at_target(setup: Setup, seed: int, stop_epochs: float, observations: in
     return replace(setup, settings=replace(setup.settings, budget=budget, seed=seed), stop_epochs=stop_epochs)
 
 
+def use_whole_budget(setup: Setup, seed: int, epochs: float) -> Setup:
+    """Return a setup that trains for some epochs without an early end, as the trials that find a target do."""
+    return replace(setup, settings=replace(setup.settings, budget=Budget(epochs, USUAL_OBSERVATIONS), seed=seed))
+
+
 def compute_step_epochs(setup: Setup) -> float:
     """Return the epochs between two possible snapshots of the model."""
     return setup.stride / setup.problem.num_samples
@@ -64,12 +69,15 @@ def compute_step_epochs(setup: Setup) -> float:
 
 def try_setup(setup: Setup, seed: int, stop_epochs: float) -> Result:
     """Run one trial, without a record."""
-    setup = stop_at_target(setup, seed, stop_epochs, TRIAL_OBSERVATIONS)
+    if setup.settings.target.level is None:
+        setup = use_whole_budget(setup, seed, stop_epochs)
+    else:
+        setup = stop_at_target(setup, seed, stop_epochs, TRIAL_OBSERVATIONS)
     return score_trial(setup, execute_setup(setup, describe_run(setup, {}, None), "", Progress(Console(quiet=True))))
 
 
 def score_trial(setup: Setup, outcome: Outcome) -> Result:
-    """Return the result of a trial from `stop_at_target`: its time to the target, or the gap that is left.
+    """Return the result of a trial: its time to the target or the gap that is left, or else how far it has come.
 
     Raises:
         KeyboardInterrupt: if an interrupt has ended the trial.
@@ -86,6 +94,8 @@ def score_trial(setup: Setup, outcome: Outcome) -> Result:
         require(summary["stat/epochs_to_target"] > 0, target.setting, rule, target.level)
     if failure is not None:
         return Result(error=scrubbed(str(failure)), is_refused=isinstance(failure, UserError))
+    if target.level is None:
+        return _score_learning(outcome, target)
     is_confirmed = target.is_confirmed(outcome.rows[0], outcome.probes)  # later evaluations cannot move the crossing
     # For a trial that cannot end early, `stop_at_target` cuts the budget itself to `stop_epochs`.
     has_cut_budget = not setup.settings.budget.until_target and setup.epochs == setup.stop_epochs
@@ -100,6 +110,16 @@ def score_trial(setup: Setup, outcome: Outcome) -> Result:
     return Result(left=gap_frac, spent_epochs=math.inf if is_final else setup.stop_epochs)
 
 
+def _score_learning(outcome: Outcome, target: Target) -> Result:
+    """Return the result of a trial without a target. It has no values if the run has not used its whole budget."""
+    curve = [row for row in outcome.rows if target.metric in row]
+    values = [row[target.metric] for row in curve]
+    if GIVEN_UP in outcome.summary or not values or not all(map(math.isfinite, values)):
+        return Result()
+    samples = [row["progress/sample"] for row in curve]
+    return Result(initial=values[0], halfway=read_halfway(samples, values, target.rises))
+
+
 def why_missed(found: Tuned, setup: Setup) -> str:
     """Return why the tuning `found` has no settings that reach the target, and what may help."""
     first = found.best.first  # the result of the best settings with the first seed
@@ -110,4 +130,7 @@ def why_missed(found: Tuned, setup: Setup) -> str:
     if not first.reached and first.left >= 1:
         return f"{tried}, or came closer than the initial model: check the target, the model and its loss"
     closest = f"{found.best.rate:g} came closest" + ("" if first.reached else f", {1 - first.left:.0%} of the way")
-    return f"{tried}; {closest}: choose an easier target, or a larger budget.epochs"
+    fix = "choose an easier target, or a larger budget.epochs"
+    if setup.taken_from is not None:  # a larger budget alone would make the target harder
+        fix += f" with {setup.taken_from.format_override(setup.settings.target)}"
+    return f"{tried}; {closest}: {fix}"

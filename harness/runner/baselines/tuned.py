@@ -6,6 +6,7 @@ A tuned baseline is stored in the index under a second key, which omits its lear
 import math
 from dataclasses import replace
 from pathlib import Path
+from typing import TypeVar
 
 from harness.budget import Budget
 from harness.environment.claims import claim
@@ -31,11 +32,13 @@ from harness.runner.checks.budget import why_length_matters
 from harness.runner.scaling import Scaling
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
-from harness.tuning.settings import Question, Tuned, tuned
-from harness.tuning.trials import BATCH, RATE, Result, Settings, Trial, driven
+from harness.tuning.settings import Question, tuned
+from harness.tuning.trials import BATCH, RATE, Result, Search, Settings, Trial, driven
 
 RESERVE = 5.0  # a tuned run with a fresh seed gets this multiple of its trials' epochs
 ROOM = 20.0  # the trials that tune a run's baseline get at most this multiple of the run's epochs
+
+_Found = TypeVar("_Found")
 
 
 def make_baseline_with(setup: Setup, settings: Settings) -> Setup:
@@ -67,18 +70,21 @@ def find_tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Se
     """Return the tuned baseline of a run, with the run's seed. It is tuned first if the index does not have it.
 
     Raises:
-        UserError: if the run has no target, or no sequential run reaches it.
+        UserError: if the run cannot be tuned, or no sequential run reaches its target.
     """
     if reason := why_not_tunable(setup):
         raise UserError(f"baseline=tuned cannot be set, since {reason}")
-    origin = _make_origin(setup)
+    target = setup.settings.target
+    require(target.level is not None, target.setting, "must be set, or taken by `take_target`", target.level)
+    origin = make_origin(setup)
     setup = _enlarge_budget(setup)
     record = index.find(origin.key)
     if record is not None and not origin.dependencies.changed(record):
         config = record.manifest()["config"]
         settings = ((BATCH, config["algorithm"]["batch_size"]), (RATE, config["algorithm"]["learning_rate"]))
         return make_final_baseline(setup, settings, setup.settings.seed, config["stop_epochs"])
-    tuning = _tune_baseline(setup, progress)
+    search = tuned(pose_baseline_question(setup, case="", cheap_case=""))  # the trials need no key for their one case
+    tuning = search_in_turn(search, setup, progress, "tuning the baseline first")
     if tuning.time_s == math.inf:
         raise UserError(f"baseline=tuned has no result: {why_missed(tuning, setup)}")
     baseline = make_final_baseline(setup, tuning.settings, setup.settings.seed, RESERVE * tuning.best.epochs)
@@ -99,7 +105,7 @@ def tune_baseline_once(setup: Setup, index: RunIndex, progress: Progress, kept: 
         kept.keep("baseline", Reference.without_room(reason))
         return None
     kept.begin("baseline")
-    with claim(_make_origin(setup).key):  # a lock, since another job may be tuning it now
+    with claim(make_origin(setup).key):  # a lock, since another job may be tuning it now
         return find_tuned_baseline(setup, index, progress)
 
 
@@ -110,7 +116,7 @@ def make_final_baseline(setup: Setup, settings: Settings, seed: int, stop_epochs
 
 def remember_baseline(setup: Setup, record: Record) -> None:
     """Add a run of `make_final_baseline` to the index, as the tuned baseline of all runs like `setup`."""
-    RunIndex(Path(setup.settings.runs_dir)).add(_make_origin(setup).key, record)
+    RunIndex(Path(setup.settings.runs_dir)).add(make_origin(setup).key, record)
 
 
 def _enlarge_budget(setup: Setup) -> Setup:
@@ -121,9 +127,9 @@ def _enlarge_budget(setup: Setup) -> Setup:
     return replace(setup, settings=replace(setup.settings, budget=Budget(epochs, setup.settings.budget.observations)))
 
 
-def _tune_baseline(setup: Setup, progress: Progress) -> Tuned:
-    """Search for the best learning rate and batch size, and run the search's trials one after the other."""
-    with progress.phase("tuning the baseline first", None, of="trials", rate="") as update:
+def search_in_turn(search: Search[_Found], setup: Setup, progress: Progress, label: str) -> _Found:
+    """Run the trials of a search on a run's sequential baseline, one after the other, and return what it has found."""
+    with progress.phase(label, None, of="trials", rate="") as update:
         done = 0
 
         def run(trial: Trial) -> Result:
@@ -136,11 +142,10 @@ def _tune_baseline(setup: Setup, progress: Progress) -> Tuned:
                 return Result(error=scrubbed(str(error)), is_refused=True)
             return try_setup(baseline, trial.seed, trial.stop_epochs)
 
-        search = tuned(pose_baseline_question(setup, case="", cheap_case=""))  # `run` knows its one case already
         return driven(search, lambda trials: list(map(run, trials)))  # the search yields trials and gets their results
 
 
-def _make_origin(setup: Setup) -> Origin:
+def make_origin(setup: Setup) -> Origin:
     """Return the `Origin` of a tuned baseline. Its key has the budget only if the schedule depends on that."""
     baseline = make_matching_baseline(setup)
     batch_size = 1 if _runs_kernel(baseline) else 2  # fixed values keep the tuned rate and batch out of the key

@@ -200,7 +200,10 @@ def describe_resumable(setup: Setup, config: Mapping[str, Any], directory: Path,
     users_files = islice((path for path in opened if not path.startswith(LIBRARIES)), MOST_FILES)
     settings = texts_in({key: config.get(key) for key in ("problem", "algorithm", "weights")})
     places = places_entry(directory, _list_users_folders(setup.invocation), settings, users_files)
-    return {"arguments": _drop_resume(setup.invocation.arguments), "code": users_code.hashes(earlier)} | places
+    entries = {"arguments": _drop_resume(setup.invocation.arguments), "code": users_code.hashes(earlier)} | places
+    if setup.taken_from is not None:
+        entries["taken_target"] = {"metric": setup.settings.target.metric, "learning": vars(setup.taken_from)}
+    return entries
 
 
 def explain_resuming(setup: Setup, directory: Path, failure: BaseException | None = None) -> str:

@@ -1,0 +1,103 @@
+"""Gives a run with `baseline=tuned` a target if it has none. `harness/tuning/level.py` has the rule.
+
+The sequential run that the target comes from is stored in the index, so that runs with other seeds, algorithms and
+numbers of workers take the same one. A run with checkpoints also keeps its target in its manifest, for a resume.
+"""
+
+from dataclasses import replace
+from pathlib import Path
+
+from harness.budget import USUAL_EPOCHS, Budget
+from harness.environment.claims import claim
+from harness.records.index import RunIndex, key
+from harness.records.record import Record
+from harness.runner.baselines.origin import Origin
+from harness.runner.baselines.setups import make_matching_baseline
+from harness.runner.baselines.size import why_no_room
+from harness.runner.baselines.training import measure_baseline
+from harness.runner.baselines.trials import use_whole_budget, why_not_tunable
+from harness.runner.baselines.tuned import make_baseline_with, make_origin, search_in_turn
+from harness.runner.identity import identify_problem
+from harness.runner.setup import Setup
+from harness.target import LOSS
+from harness.terminal.progress import Progress
+from harness.tuning.learning_rate import SEEDS
+from harness.tuning.level import Learning, find_best_learning
+from harness.tuning.trials import RATE
+
+
+def take_target(setup: Setup, progress: Progress, resumes: bool = False) -> Setup:
+    """Return a checked setup with the target that it took before a resume, or that its tuned baseline needs.
+
+    Raises:
+        UserError: if sequential training does not improve the target's metric.
+    """
+    target = setup.settings.target
+    if target.level is not None:
+        return setup
+    if resumes:
+        stored = Record(setup.invocation.directory).manifest().get("taken_target")
+        if stored and stored["metric"] == target.metric:
+            return set_target(setup, Learning(**stored["learning"]))
+    if setup.settings.baseline != "tuned" or why_not_tunable(setup) or why_no_room(make_matching_baseline(setup)):
+        return setup
+    return set_target(setup, _find_learning(setup, progress))
+
+
+def set_target(setup: Setup, learning: Learning) -> Setup:
+    """Return a setup with the target that follows from a sequential run, as if the user had typed it."""
+    target = setup.settings.target
+    invocation = setup.invocation.add_overrides([learning.format_override(target)])
+    if target.metric == LOSS:
+        target = replace(target, loss=learning.level)
+    else:
+        target = replace(target, value=learning.level)
+    return replace(setup, settings=replace(setup.settings, target=target), invocation=invocation, taken_from=learning)
+
+
+def list_target_notes(setup: Setup) -> list[str]:
+    """Return a note that says which target a run has taken and why; [] if it has taken none."""
+    if setup.taken_from is None:
+        return []
+    return [f"no target was set, so baseline=tuned takes one: {setup.taken_from.explain(setup.settings.target)}"]
+
+
+def count_budget_epochs(setup: Setup) -> float:
+    """Return the epochs of the sequential runs from which a target is taken."""
+    return setup.epochs if setup.settings.budget.limits_samples else USUAL_EPOCHS
+
+
+def _find_learning(setup: Setup, progress: Progress) -> Learning:
+    """Return the best sequential run that the index has, or else search for it and add it."""
+    target = setup.settings.target
+    epochs = count_budget_epochs(setup)
+    setup = replace(setup, settings=replace(setup.settings, seed=0, budget=Budget(epochs, observations=1)))
+    index = RunIndex(Path(setup.settings.runs_dir))
+    origin = make_origin(setup)
+    keys = [key({"target": origin.key, "epochs": epochs})]
+    if sweep := setup.invocation.sweep:  # its jobs belong into one table, even if their optimizers or budgets differ
+        keys.insert(0, key({"target": [sweep.directory, identify_problem(setup), target.metric, target.rises]}))
+    with claim(keys[0]):  # a lock, since another job may be searching now
+        record = _find_record(index, keys, origin)
+        if record is None:
+            search = find_best_learning("", target, make_matching_baseline(setup).algorithm.learning_rate, epochs)
+            learning = search_in_turn(search, setup, progress, "taking a target from sequential training")
+            if not setup.tracking.writes_files:
+                return learning
+            best = use_whole_budget(make_baseline_with(setup, ((RATE, learning.rate),)), SEEDS[0], epochs)
+            _, record = measure_baseline(best, index, progress)
+            assert record is not None
+            record.amend({"learning": vars(learning)})
+        for name in keys:
+            if index.find(name) != record:
+                index.add(name, record)
+    return Learning(**record.manifest()["learning"])
+
+
+def _find_record(index: RunIndex, keys: list[str], origin: Origin) -> Record | None:
+    """Return the run under the first key that has one, unless the files that it has read have changed since."""
+    for name in keys:
+        record = index.find(name)
+        if record is not None and not origin.dependencies.changed(record):
+            return record
+    return None

@@ -1,0 +1,137 @@
+"""Takes a target from sequential training, for a tuning that has none.
+
+The target lies nine tenths of the way from the initial value of the metric to the best value that one worker has halfway
+through the budget, at any learning rate. Each part of that rule has its reason:
+
+    any rate      a default rate may be far too low, or blow up
+    halfway       a schedule that follows the budget cannot be lengthened, and parallel runs need more samples
+    nine tenths   the best value may lie on a noisy plateau, or at an accuracy of 1, which other seeds only touch
+
+The way of a metric that falls and stays positive is measured on a log scale. Otherwise a regression whose loss falls by
+a factor of 1000 would meet its target at 100 times its final loss.
+"""
+
+import math
+from collections.abc import Hashable, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from harness.errors import UserError
+from harness.target import LOSS, Target
+from harness.tuning.learning_rate import COARSE, FURTHEST, SEEDS, point_of, rate_at
+from harness.tuning.trials import RATE, Result, Search, Trial
+
+WAY = 0.9  # the target lies at this fraction of the way from the initial value to the best one
+REACH = 3  # the coarse rates on each side of the first one, which span a factor of 64 in each direction
+
+
+@dataclass(frozen=True)
+class Learning:
+    """How far sequential training gets at one learning rate.
+
+    Args:
+        epochs: the budget.
+        initial: the value of the metric for the initial model.
+        halfway: its value halfway through the budget, on the monotone fit. It is better than `initial`.
+    """
+
+    rate: float
+    epochs: float
+    initial: float
+    halfway: float
+
+    @property
+    def level(self) -> float:
+        """The value of the target, without the digits that hardly change its distance from `halfway`.
+
+        >>> Learning(1, 10, 500, 0.5).level, Learning(1, 10, 0.1, 1.0).level, Learning(1, 10, -1.0, -1.2).level
+        (1.0, 0.91, -1.18)
+        """
+        if 0 < self.halfway < self.initial:
+            level = self.initial * (self.halfway / self.initial) ** WAY
+        else:
+            level = self.initial + WAY * (self.halfway - self.initial)
+        margin = abs(level - self.halfway) or math.ulp(level)
+        return round(level, -math.floor(math.log10(margin / 2)))
+
+    def format_override(self, target: Target) -> str:
+        """Return the override that gives this level to a target without a value."""
+        return f"{'target.loss' if target.metric == LOSS else 'target.value'}={self.level}"
+
+    def explain(self, target: Target) -> str:
+        """Return a sentence that says which target is taken, and where it comes from."""
+        scale = ", on a log scale," if 0 < self.halfway < self.initial else ""
+        return (
+            f"{self.format_override(target)} lies {WAY:.0%} of the way{scale} from the initial {target.metric} of "
+            f"{self.initial:.4g} to the {self.halfway:.4g} that one worker has after {self.epochs / 2:.3g} of "
+            f"{self.epochs:.3g} epochs at its best rate, {self.rate:g}"
+        )
+
+
+def read_halfway(samples: Sequence[float], values: Sequence[float], rises: bool) -> float:
+    """Return the value of a curve's monotone fit at half of its samples.
+
+    >>> read_halfway([0, 10, 20, 30, 40], [9.0, 4.0, 1.0, 3.0, 1.0], rises=False)
+    2.0
+    """
+    from scipy.optimize import isotonic_regression  # noqa: PLC0415 - most commands need not wait for SciPy
+
+    fit = isotonic_regression(values, increasing=rises)
+    return float(np.interp(samples[-1] / 2, samples, fit.x))
+
+
+def find_best_learning(case: Hashable, target: Target, rate: float, epochs: float) -> Search[Learning]:
+    """Search for the learning rate with which a sequential case is furthest halfway through its budget of `epochs`.
+
+    Coarse rates around `rate` are tried, then further ones while the best lies at their edge, then its two neighbours.
+
+    Raises:
+        UserError: if no rate improves the metric.
+    """
+    start = COARSE * round(point_of(rate) / COARSE)  # runs with similar rates try the same ones
+    results: dict[int, Result] = {}  # by the rate's point on the grid
+    points = list(range(start - REACH * COARSE, start + REACH * COARSE + 1, COARSE))
+    learnings: dict[int, Learning] = {}
+    while points:
+        trials = [Trial(case, ((RATE, rate_at(point)),), SEEDS[0], epochs) for point in points]
+        results |= zip(points, (yield trials), strict=True)
+        learnings = _select_learnings(results, target, epochs)
+        if learnings:
+            best = _find_best_point(learnings, target)
+            distance = COARSE if best in (min(results), max(results)) else COARSE // 2
+            points = [best - distance, best + distance]
+        elif all(result.is_refused for result in results.values()):
+            break
+        else:  # every rate may be too high, as for a pretrained model
+            points = [min(results) - COARSE]
+        points = [point for point in points if point not in results and abs(point - start) <= FURTHEST]
+    if not learnings:
+        raise UserError(f"no target was set, and none can be taken, since {_explain_failure(results, target)}")
+    return learnings[_find_best_point(learnings, target)]
+
+
+def _select_learnings(results: dict[int, Result], target: Target, epochs: float) -> dict[int, Learning]:
+    """Return the trials that have improved the metric, by their points on the grid."""
+    learnings = {}
+    for point, result in sorted(results.items()):
+        if result.initial is None or result.halfway is None:
+            continue
+        has_improved = result.halfway > result.initial if target.rises else result.halfway < result.initial
+        if has_improved:
+            learnings[point] = Learning(rate_at(point), epochs, result.initial, result.halfway)
+    return learnings
+
+
+def _find_best_point(learnings: dict[int, Learning], target: Target) -> int:
+    choose = max if target.rises else min
+    return choose(learnings, key=lambda point: learnings[point].halfway)
+
+
+def _explain_failure(results: dict[int, Result], target: Target) -> str:
+    lowest = min(results)
+    if all(result.error for result in results.values()):
+        return f"every trial of sequential training failed: {results[lowest].error}"
+    rates = f"no learning rate from {rate_at(lowest):g} to {rate_at(max(results)):g}"
+    verb = "raises" if target.rises else "lowers"
+    return f"{rates} {verb} {target.metric} on one worker: check the model and its loss, target.mode and the budget"
