@@ -133,7 +133,7 @@ class Invocation:
                 flags += ["--config-path", source.path]
         if self.hydra.job.config_name not in ("config", None):
             flags += ["--config-name", self.hydra.job.config_name]
-        pairs = zip(self.overrides, unless_read(self.hydra.overrides.task), strict=True)
+        pairs = zip(as_written(self.hydra.overrides.task), unless_read(self.hydra.overrides.task), strict=True)
         overrides = [resolved if "${now:" in written else written for written, resolved in pairs]
         return [*flags, *search_paths, *overrides]
 

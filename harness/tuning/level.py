@@ -1,7 +1,7 @@
 """Takes a target from sequential training, for a tuning that has none.
 
-The target lies nine tenths of the way from the initial value of the metric to the best value that one worker has halfway
-through the budget, at any learning rate. Each part of that rule has its reason:
+The target lies nine tenths of the way from the initial value of the metric to the best value that one worker has
+halfway through the budget, at any learning rate. Each part of that rule has its reason:
 
     any rate      a default rate may be far too low, or blow up
     halfway       a schedule that follows the budget cannot be lengthened, and parallel runs need more samples
@@ -57,7 +57,7 @@ class Learning:
 
     def format_override(self, target: Target) -> str:
         """Return the override that gives this level to a target without a value."""
-        return f"{'target.loss' if target.metric == LOSS else 'target.value'}={self.level}"
+        return f"target.{name_level(target)}={self.level}"
 
     def explain(self, target: Target) -> str:
         """Return a sentence that says which target is taken, and where it comes from."""
@@ -67,6 +67,11 @@ class Learning:
             f"{self.initial:.4g} to the {self.halfway:.4g} that one worker has after {self.epochs / 2:.3g} of "
             f"{self.epochs:.3g} epochs at its best rate, {self.rate:g}"
         )
+
+
+def name_level(target: Target) -> str:
+    """Return the field of a target that takes a level: `loss`, which a recipe can keep, or else `value`."""
+    return "loss" if target.metric == LOSS else "value"
 
 
 def read_halfway(samples: Sequence[float], values: Sequence[float], rises: bool) -> float:

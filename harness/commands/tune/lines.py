@@ -9,6 +9,7 @@ from harness.commands.tune.scaling import Scaling
 from harness.compare.text.sentences import describe_interval, describe_ratio
 from harness.compare.verdict.judge import TIED, UNDECIDED
 from harness.runner.program.timed_as import describe_sources
+from harness.runner.setup import Setup
 from harness.terminal.numbers import format_ratio, seconds, written
 from harness.tuning.critical_batch import CriticalBatch
 from harness.tuning.trials import RATE
@@ -36,12 +37,7 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
     """Yield the answer, as pairs of a label and a sentence."""
     best = contest.rows[0]
     baseline = contest.baseline
-    if contest.setup.taken_from is not None:
-        yield "target", f"none was set; {contest.setup.taken_from.explain(contest.setup.settings.target)}"
-    if contest.setup.timed_as is not None:
-        yield "timed as", describe_sources(contest.setup)
-    if contest.setup.scaling.note:
-        yield "scaled by", contest.setup.scaling.note
+    yield from _describe_conditions(contest.setup)
     if best.summaries or baseline:
         yield "fastest", _describe_fastest(contest)
     meanings = {TIED: "within 10% of row 1", UNDECIDED: "these seeds do not distinguish that from row 1"}
@@ -63,6 +59,16 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
     for scaling in scalings:
         if scaling.fit is not None:
             yield "scaling", f"{name_of(scaling, scalings)}: {critical_batch(scaling)}"
+
+
+def _describe_conditions(setup: Setup) -> Iterator[tuple[str, str]]:
+    """Yield a label and a sentence for a target that the tuning has taken, and for the sources of its times."""
+    if setup.taken_from is not None:
+        yield "target", f"none was set; {setup.taken_from.explain(setup.settings.target)}"
+    if setup.timed_as is not None:
+        yield "timed as", describe_sources(setup)
+    if setup.scaling.note:
+        yield "scaled by", setup.scaling.note
 
 
 def _list_caveats(contest: Contest) -> Iterator[tuple[str, str]]:

@@ -6,6 +6,7 @@ numbers of workers take the same one. A run with checkpoints also keeps its targ
 
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from harness.budget import USUAL_EPOCHS, Budget
 from harness.environment.claims import claim
@@ -19,10 +20,9 @@ from harness.runner.baselines.trials import use_whole_budget, why_not_tunable
 from harness.runner.baselines.tuned import make_baseline_with, make_origin, search_in_turn
 from harness.runner.identity import identify_problem
 from harness.runner.setup import Setup
-from harness.target import LOSS
 from harness.terminal.progress import Progress
 from harness.tuning.learning_rate import SEEDS
-from harness.tuning.level import Learning, find_best_learning
+from harness.tuning.level import Learning, find_best_learning, name_level
 from harness.tuning.trials import RATE
 
 
@@ -48,10 +48,8 @@ def set_target(setup: Setup, learning: Learning) -> Setup:
     """Return a setup with the target that follows from a sequential run, as if the user had typed it."""
     target = setup.settings.target
     invocation = setup.invocation.add_overrides([learning.format_override(target)])
-    if target.metric == LOSS:
-        target = replace(target, loss=learning.level)
-    else:
-        target = replace(target, value=learning.level)
+    changes: dict[str, Any] = {name_level(target): learning.level}
+    target = replace(target, **changes)
     return replace(setup, settings=replace(setup.settings, target=target), invocation=invocation, taken_from=learning)
 
 
@@ -59,7 +57,8 @@ def list_target_notes(setup: Setup) -> list[str]:
     """Return a note that says which target a run has taken and why; [] if it has taken none."""
     if setup.taken_from is None:
         return []
-    return [f"no target was set, so baseline=tuned takes one: {setup.taken_from.explain(setup.settings.target)}"]
+    reason = setup.taken_from.explain(setup.settings.target)
+    return [f"no target was set, so baseline=tuned takes one: {reason}; type it to keep it with another budget"]
 
 
 def count_budget_epochs(setup: Setup) -> float:
@@ -74,7 +73,8 @@ def _find_learning(setup: Setup, progress: Progress) -> Learning:
     setup = replace(setup, settings=replace(setup.settings, seed=0, budget=Budget(epochs, observations=1)))
     index = RunIndex(Path(setup.settings.runs_dir))
     origin = make_origin(setup)
-    keys = [key({"target": origin.key, "epochs": epochs})]
+    run_key = key({"target": origin.key, "epochs": epochs})
+    keys = [run_key]
     if sweep := setup.invocation.sweep:  # its jobs belong into one table, even if their optimizers or budgets differ
         keys.insert(0, key({"target": [sweep.directory, identify_problem(setup), target.metric, target.rises]}))
     with claim(keys[0]):  # a lock, since another job may be searching now
@@ -88,9 +88,9 @@ def _find_learning(setup: Setup, progress: Progress) -> Learning:
             _, record = measure_baseline(best, index, progress)
             assert record is not None
             record.amend({"learning": vars(learning)})
-        for name in keys:
-            if index.find(name) != record:
-                index.add(name, record)
+            index.add(run_key, record)
+        if index.find(keys[0]) != record:
+            index.add(keys[0], record)
     return Learning(**record.manifest()["learning"])
 
 
