@@ -142,7 +142,6 @@ def test_synchronous_algorithms_share_their_trials_among_machines_and_asynchrono
 @pytest.mark.parametrize(
     ("settings", "keys", "said"),
     [
-        (["target.loss=null"], [], "there is no target: set target.loss"),
         (["seed=0,1"], [], "seed must have one value, got 2: use --seeds N"),
         (["algorithm=ensemble"], [], "algorithm=ensemble trains no model, or several"),
         (["baseline=none"], [], "baseline must be left out"),

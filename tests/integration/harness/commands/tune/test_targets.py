@@ -1,0 +1,128 @@
+"""Tunings and tuned baselines of a user's model that has neither a target nor a good learning rate."""
+
+import json
+import re
+import shlex
+from pathlib import Path
+
+import pytest
+import torch
+from commands import command, module
+from patience import PATIENCE_S
+
+import twinclock
+
+MODULE = """
+import torch
+
+def rows():
+    generator = torch.Generator().manual_seed(0)
+    inputs = torch.randn(512, 4, generator=generator)
+    targets = 10 * inputs.sum(1, keepdim=True) + torch.randn(512, 1, generator=generator)
+    return torch.utils.data.TensorDataset(inputs, targets)
+"""
+PROBLEM = """
+defaults: [custom, _self_]
+model: {_target_: torch.nn.Linear, in_features: 4, out_features: 1}
+dataset: {_target_: steep_rows.rows}
+loss: {_target_: torch.nn.MSELoss}
+minibatch_size: 8
+minibatch_learning_rate: 0.001
+"""
+MACHINE = ("hardware=sim_ethernet", "hardware/compute=fixed", "tracking=files")
+STUDY = ("--config-dir=study", "problem=steep", *MACHINE)
+RUN = (*STUDY, "algorithm=all_reduce", "hardware.num_workers=2", "baseline=tuned")
+# The noise of the labels keeps the loss above about 1, and the initial loss is about 400. So the rule gives 400 ** 0.1.
+LEVEL = pytest.approx(1.8, rel=0.2)
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def folder(tmp_path):
+    (tmp_path / "study" / "problem").mkdir(parents=True)
+    (tmp_path / "study" / "steep_rows.py").write_text(MODULE)
+    (tmp_path / "study" / "problem" / "steep.yaml").write_text(PROBLEM)
+    return tmp_path
+
+
+def tune(folder, *arguments):
+    done = module(
+        "harness.commands.tune", *arguments, "--jobs=1", "--json=out.json", cwd=folder, timeout_s=20 * PATIENCE_S
+    )
+    assert done.returncode == 0, done
+    return done.stdout, json.loads((folder / "out.json").read_text())
+
+
+def run(folder, *arguments):
+    done = command(*arguments, cwd=folder, timeout_s=10 * PATIENCE_S)
+    assert done.returncode == 0, done
+    return done.stdout
+
+
+def read_summary(folder):
+    return json.loads(Path(folder, "summary.json").read_text())
+
+
+def read_level(printed):
+    (level,) = set(re.findall(r"target\.loss=(\S+) lies 90% of the way", printed))
+    return float(level)
+
+
+def test_a_tuning_takes_a_target_that_its_report_its_commands_and_its_resume_keep(folder):
+    swept = "algorithm=all_reduce", "hardware.num_workers=2,16", "budget.epochs=0.5"
+    printed, entries = tune(folder, *STUDY, *swept, "--seeds=1")
+    level = read_level(printed)
+    assert level == LEVEL
+    assert [entry["target"] for entry in entries] == 2 * [f"train/loss <= {level:g}"]
+    assert max(entry["epochs_to_target"] for entry in entries) > 0.5  # the budget sets the target, and ends no trial
+    (tuning,) = folder.glob("runs/tunings/*")
+    assert f"target.loss={level} lies" in (tuning / "report.html").read_text()
+    assert set(twinclock.compare(tuning).to_dataframe()["target"]) == {entries[0]["target"]}
+
+    again = run(folder, *shlex.split(entries[0]["command"])[2:], "hydra.run.dir=again")
+    assert "tuning the baseline" not in again and "no target was set" not in again
+    first = read_summary(entries[0]["runs"][0])
+    for key in ("target/value", "speedup/baseline_id"):
+        assert read_summary(folder / "again")[key] == first[key]
+
+    trials = (tuning / "trials.jsonl").read_text()
+    assert tune(folder, "resume=last")[1] == entries
+    assert (tuning / "trials.jsonl").read_text() == trials
+
+
+def test_a_recipe_keeps_the_target_that_it_has_taken(folder):
+    printed, _ = tune(folder, "--recipe", *STUDY, "budget.epochs=2", "--seeds=2")
+    (usage,) = re.findall(r"use it +twinclock run (.*)", printed)
+    run(folder, *shlex.split(usage), "hardware.num_workers=2", "hydra.run.dir=used")
+    summary = read_summary(folder / "used")
+    assert summary["target/value"] == read_level(printed) == LEVEL and summary["target/reached"]
+
+
+def test_a_run_with_a_tuned_baseline_resumes_with_its_target_under_a_longer_budget(folder):
+    checkpoints = "checkpoint.every_epochs=1", "checkpoint.keep=1"
+    level = read_level(run(folder, *RUN, *checkpoints, "budget.epochs=1", "hydra.run.dir=out"))
+    assert read_summary(folder / "out")["target/value"] == level == LEVEL
+    (folder / "runs" / "index.jsonl").unlink()
+    assert "after 0.5 of 1 epochs" in run(folder, "resume=out", "budget.epochs=40")
+    summary = read_summary(folder / "out")
+    assert summary["target/value"] == level and summary["speedup/time_to_target"] < 1
+
+
+def test_the_jobs_of_a_sweep_with_tuned_baselines_share_one_target(folder):
+    run(folder, "-m", *RUN, "budget.epochs=0.1,2", "seed=0,1", "hydra.sweep.dir=out", "hydra.sweeper.n_jobs=1")
+    levels = [read_summary(path.parent)["target/value"] for path in folder.glob("out/*/summary.json")]
+    assert len(levels) == 4 and len(set(levels)) == 1
+
+
+def test_a_tuning_from_python_takes_its_target_on_the_typed_metric(tmp_path):
+    inputs = torch.randn(256, 4, generator=torch.Generator().manual_seed(0))
+    labels = inputs.sum(1, keepdim=True)
+    training = torch.utils.data.TensorDataset(inputs, labels)
+    shifted = torch.utils.data.TensorDataset(inputs, labels + 1)  # a perfect model has a loss of 1 on these
+    settings = "algorithm=all_reduce", "hardware.num_workers=2", "target.metric=eval/loss", f"runs_dir={tmp_path}"
+    objects = {"model": torch.nn.Linear(4, 1), "dataset": training, "test_dataset": shifted}
+    (entry,) = twinclock.tune(*MACHINE, *settings, **objects, seeds=1, jobs=1, quiet=True)
+    metric, level = entry["target"].split(" <= ")
+    assert metric == "eval/loss" and 0.5 < float(level) < 1.5 and entry["seeds_reached"] == 1
+    assert f"target.value={level}" in entry["command"]
