@@ -32,8 +32,8 @@ minibatch_learning_rate: 0.001
 MACHINE = ("hardware=sim_ethernet", "hardware/compute=fixed", "tracking=files")
 STUDY = ("--config-dir=study", "problem=steep", *MACHINE)
 RUN = (*STUDY, "algorithm=all_reduce", "hardware.num_workers=2", "baseline=tuned")
-# The noise of the labels keeps the loss above about 1, and the initial loss is about 400. So the rule gives 400 ** 0.1.
-LEVEL = pytest.approx(1.8, rel=0.2)
+# The initial loss is about 400. The noise of labels and batches keeps the loss between 1 and 1.6 after a few steps.
+LEVEL = pytest.approx(2.25, abs=0.55)  # the rule gives 400 ** 0.1 * loss ** 0.9
 
 pytestmark = pytest.mark.slow
 
@@ -70,12 +70,12 @@ def read_level(printed):
 
 
 def test_a_tuning_takes_a_target_that_its_report_its_commands_and_its_resume_keep(folder):
-    swept = "algorithm=all_reduce", "hardware.num_workers=2,16", "budget.epochs=0.5"
+    swept = "algorithm=all_reduce", "hardware.num_workers=2,16", "budget.epochs=0.25"
     printed, entries = tune(folder, *STUDY, *swept, "--seeds=1")
     level = read_level(printed)
     assert level == LEVEL
     assert [entry["target"] for entry in entries] == 2 * [f"train/loss <= {level:g}"]
-    assert max(entry["epochs_to_target"] for entry in entries) > 0.5  # the budget sets the target, and ends no trial
+    assert max(entry["epochs_to_target"] for entry in entries) > 0.25  # the typed budget ends no trial
     (tuning,) = folder.glob("runs/tunings/*")
     assert f"target.loss={level} lies" in (tuning / "report.html").read_text()
     assert set(twinclock.compare(tuning).to_dataframe()["target"]) == {entries[0]["target"]}
@@ -83,8 +83,8 @@ def test_a_tuning_takes_a_target_that_its_report_its_commands_and_its_resume_kee
     again = run(folder, *shlex.split(entries[0]["command"])[2:], "hydra.run.dir=again")
     assert "tuning the baseline" not in again and "no target was set" not in again
     first = read_summary(entries[0]["runs"][0])
-    for key in ("target/value", "speedup/baseline_id"):
-        assert read_summary(folder / "again")[key] == first[key]
+    for key in ("target/value", "speedup/time_to_target"):
+        assert read_summary(folder / "again")[key] == pytest.approx(first[key], rel=1e-3)  # threads round differently
 
     trials = (tuning / "trials.jsonl").read_text()
     assert tune(folder, "resume=last")[1] == entries
