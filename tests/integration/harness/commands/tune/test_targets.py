@@ -101,10 +101,11 @@ def test_a_recipe_keeps_the_target_that_it_has_taken(folder):
 
 def test_a_run_with_a_tuned_baseline_resumes_with_its_target_under_a_longer_budget(folder):
     checkpoints = "checkpoint.every_epochs=1", "checkpoint.keep=1"
-    level = read_level(run(folder, *RUN, *checkpoints, "budget.epochs=1", "hydra.run.dir=out"))
+    slow = "algorithm.learning_rate=0.02", "budget.epochs=1"
+    level = read_level(run(folder, *RUN, *checkpoints, *slow, "hydra.run.dir=out"))
     assert read_summary(folder / "out")["target/value"] == level == LEVEL
     (folder / "runs" / "index.jsonl").unlink()
-    assert "after 0.5 of 1 epochs" in run(folder, "resume=out", "budget.epochs=40")
+    assert "after 0.5 of 1 epochs" in run(folder, "resume=out", "budget.epochs=6")
     summary = read_summary(folder / "out")
     assert summary["target/value"] == level and summary["speedup/time_to_target"] < 1
 
