@@ -28,7 +28,7 @@ def assert_as_shown(printed, example):
     The noisy loss of mnist1d may then cross it as far away as with another seed, so only the throughput counts there.
     """
     if is_grid(example) or "problem=mine" in example.commands:
-        assert re.search(r"^1 local_sgd", printed, re.M), printed
+        assert re.search(r"^1 +local_sgd", printed, re.M), printed
     elif STUDY in example.commands or example.shown.startswith("ranking of mnist1d"):
         found, shown = (sorted(numbers(THROUGHPUT, each)) for each in (printed, example.shown))
         assert found == pytest.approx(shown, rel=0.1), printed
@@ -41,6 +41,10 @@ def is_grid(example):
     return STUDY in example.commands and "algorithm.learning_rate=" in example.commands
 
 
+def is_long(example):
+    return is_grid(example) or "twinclock tune" in example.commands
+
+
 def type_in(folder, *arguments):
     """Return what `twinclock *arguments` prints."""
     done = python("-c", TWINCLOCK, *arguments, cwd=folder, timeout_s=1800)
@@ -51,11 +55,11 @@ def type_in(folder, *arguments):
 def follow(name, folder, is_short=False):
     """Run the examples of a page in turn, compare their output with the page's, and return it.
 
-    A short pass leaves out the two grids and gives the study an easy target, which hardly changes its throughput.
+    A short pass leaves out the grids and the tuning, and gives the study an easy target with the same throughput.
     """
     write_files(page(name), folder)
     printed = []
-    for example in (each for each in examples(page(name)) if not (is_short and is_grid(each))):
+    for example in (each for each in examples(page(name)) if not (is_short and is_long(each))):
         easier = ["target.loss=2.0"] if is_short and STUDY in example.commands else []
         *_, output = (type_in(folder, *arguments, *easier) for arguments in example.arguments(folder))
         printed.append(example.excerpt(output))
@@ -69,7 +73,7 @@ def follow(name, folder, is_short=False):
 @pytest.mark.parametrize("is_short", [True, False], ids=["short", "whole"])
 def test_the_tutorial_prints_what_it_shows(is_short, tmp_path):
     printed = follow("docs/tutorial.md", tmp_path, is_short)
-    assert len(printed) == page("docs/tutorial.md").count("```sh\ntwinclock") - 2 * is_short
+    assert len(printed) == page("docs/tutorial.md").count("```sh\ntwinclock") - 3 * is_short
     assert list(tmp_path.glob("runs/wandb/offline-run-*/*.wandb"))
 
 
