@@ -21,7 +21,8 @@ SWEEP_MARK = "defaults_give_way"
 USERS_MARK = "traces_name_users"
 OWN_DATA_MARK = "defaults_follow_own_data"
 SAVED_NAMES_MARK = "saved_files_keep_their_test_file"
-SWEEP_MARKS = (SWEEP_MARK, USERS_MARK, OWN_DATA_MARK, SAVED_NAMES_MARK)
+BATCH_RATE_MARK = "batches_get_their_rate"
+SWEEP_MARKS = (SWEEP_MARK, USERS_MARK, OWN_DATA_MARK, SAVED_NAMES_MARK, BATCH_RATE_MARK)
 REPLACES = " replaces the default, since "  # stands between the setting and the reason in a note
 RESUMING = "resuming from "  # begins the note of a run that goes on
 
@@ -73,6 +74,10 @@ class Defaults:
     def is_typed(self, key: str) -> bool:
         """Return whether the command line names a setting, or one of the settings inside it."""
         return any(f"{typed}.".startswith(f"{key}.") for typed in self._typed)
+
+    def is_kept(self, key: str) -> bool:
+        """Return whether a setting is one of `also_chosen`, as the learning rate of a tuning is."""
+        return key in self._kept
 
     def has_usual_optimizer(self) -> bool:
         """Return whether the algorithm has the kind of optimizer that our file chooses, or takes none."""

@@ -33,7 +33,7 @@ from harness.runner.defaults.keys import BATCH_RATE, RATE, SAMPLE_RATE, SGD_RATE
 from harness.runner.defaults.recipe import build_recipe_optimizer, find_any_recipe, find_batch_recipe, is_same_kind
 from harness.runner.defaults.stable_rate import find_stable_rate, is_unmeasured
 from harness.runner.setup import Setup
-from harness.settings.defaults import OWN_DATA_MARK, Defaults, written
+from harness.settings.defaults import BATCH_RATE_MARK, OWN_DATA_MARK, Defaults, written
 
 # The highest default rates of optimizers that normalise their steps. A class of torch.optim has its own default.
 USUAL_RATES = {"Adam": 4e-3, "Muon": 1e-2, "SignSGD": 1e-3}
@@ -51,8 +51,7 @@ def choose_rate_(defaults: Defaults, setup: Setup, doubts_rate: Doubt = is_unmea
     recipe = find_batch_recipe(defaults, setup)
     optimizer = setup.algorithm.known_settings.optimizer or PlainSGD(0.0)
     has_recipes_optimizer = recipe is not None and is_same_kind(optimizer, build_recipe_optimizer(setup))
-    needs_batch_rate = recipe is not None and _needs_batch_rate(defaults, setup, recipe)
-    if needs_batch_rate or _has_unsuited_number(defaults, setup, has_recipes_optimizer):
+    if _needs_batch_rate(defaults, setup, recipe) or _has_unsuited_number(defaults, setup, has_recipes_optimizer):
         setup = replace_setting_(defaults, setup, RATE, BATCH_RATE, "that is the problem's rate for minibatches")
 
     is_problems_rate = written(defaults.config, RATE) == BATCH_RATE
@@ -109,9 +108,13 @@ def _gives_way_to_hint(defaults: Defaults) -> bool:
     return defaults.is_typed("problem.training_hints") or not defaults.is_typed(rate.strip("${}"))
 
 
-def _needs_batch_rate(defaults: Defaults, setup: Setup, recipe: Recipe) -> bool:
+def _needs_batch_rate(defaults: Defaults, setup: Setup, recipe: Recipe | None) -> bool:
     """Return whether the algorithm's file asks for the rate of per-sample SGD, and the run takes other steps."""
-    is_per_sample_sgd = setup.algorithm.batch_size == 1 and recipe.optimizer == "sgd"
+    # Earlier releases required a recipe. Their sweeps keep their rate, and a tuning keeps the start of its search,
+    # since it finds its finished trials only by repeating that search.
+    if recipe is None and (defaults.sweep_predates(BATCH_RATE_MARK) or defaults.is_kept(RATE)):
+        return False
+    is_per_sample_sgd = setup.algorithm.batch_size == 1 and (recipe is None or recipe.optimizer == "sgd")
     return setup.algorithm.takes == "rows" and not is_per_sample_sgd and written(defaults.config, RATE) == SAMPLE_RATE
 
 
