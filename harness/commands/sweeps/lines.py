@@ -10,6 +10,7 @@ from pathlib import Path
 from harness.commands.sweeps.journal import Ended
 from harness.compare.reading.run import Run
 from harness.compare.text.sentences import blank_details
+from harness.compare.text.tuning import drop_advice_on_rate, offers_tuning
 from harness.settings.defaults import is_routine
 from harness.terminal.console import Terminal
 
@@ -38,9 +39,10 @@ def list_notes(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -> I
     finished = [job for job in jobs if job.status == "finished"]
     finished.sort(key=lambda job: job.number)
     groups: dict[tuple[str, str], dict[Ended, str]] = {}  # ("note" or "advice", text without numbers) -> {job: text}
+    leaves_rates_to_tuning = offers_tuning(runs)
     for job in finished:
         run = by_folder.get((directory / job.folder).resolve())
-        for label, text in _read_notes(run) if run else ():
+        for label, text in _read_notes(run, leaves_rates_to_tuning) if run else ():
             groups.setdefault((label, blank_details(text)), {}).setdefault(job, text)
     for (label, _), texts in groups.items():
         first, text = next(iter(texts.items()))
@@ -48,12 +50,13 @@ def list_notes(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -> I
         yield f"{label} for {name_jobs(list(texts), finished)}{example}: {text}"
 
 
-def _read_notes(run: Run) -> Iterator[tuple[str, str]]:
+def _read_notes(run: Run, leaves_rates_to_tuning: bool) -> Iterator[tuple[str, str]]:
     for note in run.manifest.get("notices", ()):
         if not is_routine(note):
             yield "note", note
-    if run.summary.get("target/advice"):
-        yield "advice", run.summary["target/advice"]
+    advice = run.summary.get("target/advice")
+    if advice:
+        yield "advice", drop_advice_on_rate(advice) if leaves_rates_to_tuning else advice
 
 
 def name_jobs(jobs: Sequence[Ended], finished: Sequence[Ended]) -> str:

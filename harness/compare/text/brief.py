@@ -15,7 +15,9 @@ from harness.compare.text.placements import describe_placements
 from harness.compare.text.run_caveats import describe_run_caveats
 from harness.compare.text.simulator import list_true_twins
 from harness.compare.text.table import drop_spare_columns, parts, print_heading, show_labelled, show_omissions, title
+from harness.terminal.speedup import FAIR
 
+UNTUNED = "it is not tuned, so the speedups may be too large"
 FEW_TWINS = 4  # a ranking with more pairs of twins has one line for each pair
 WIDTH = 120  # the width in characters, if the output is not a terminal
 
@@ -53,14 +55,20 @@ def _has_many_twins(table: Table) -> bool:
 
 
 def _list_caveats(ranked: Sequence[Table]) -> Iterator[tuple[str, str]]:
-    """Yield the labelled caveats of all tables, with repeats, and then the first step that would decide a contest."""
-    yield from describe_run_caveats([line for table in ranked for line in table.lines])
+    """Yield the labelled caveats of all tables, with repeats, the first step that decides a contest, and a tuning."""
+    tunings = []
+    for label, sentence in describe_run_caveats([line for table in ranked for line in table.lines]):
+        if FAIR in sentence:
+            tunings.append((label, sentence))
+        else:
+            yield label, sentence
     for table in ranked:
         yield from describe_versions(table)
         yield from describe_placements(table)
         yield from explain_marks(table)
         if not all(baseline.is_tuned or baseline.is_from_recipe for baseline in table.baselines):
-            yield "baseline", "it is not tuned, so the speedups may be too large: baseline=tuned tunes it"
+            yield "baseline", UNTUNED if tunings else f"{UNTUNED}: baseline=tuned tunes it"
     steps = list(list_deciding_steps(ranked))
     if steps:
         yield "to decide", steps[0] if len(steps) == 1 else f"as the first of the steps in the details, {steps[0]}"
+    yield from tunings

@@ -16,6 +16,7 @@ from harness.compare.text.sentences import (
     rough_sentence,
 )
 from harness.compare.text.simulator import advise_on_other_machines, list_true_twins
+from harness.compare.text.tuning import offers_tuning
 from harness.records.time_scale import TIMINGS
 from harness.target import EARLIER_RULE
 
@@ -81,8 +82,8 @@ def _describe_lost_targets(table: Table) -> str:
     count = sum(len(line.lost) for line in table.lines)
     if not count:
         return ""
-    fix = "a smaller learning rate may hold it"
-    return f"{counted(count, 'run')} reached the target and fell back, which ranks as a miss: {fix}"
+    sentence = f"{counted(count, 'run')} reached the target and fell back, which ranks as a miss"
+    return sentence if offers_tuning(table.runs) else f"{sentence}: a smaller learning rate may hold it"
 
 
 def _describe_repeated_times(table: Table) -> str:

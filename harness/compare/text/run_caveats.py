@@ -5,8 +5,9 @@ from collections.abc import Iterator, Sequence
 from harness.compare.grouping.design import Design, order_value
 from harness.compare.ranking.lines import Line
 from harness.compare.text.sentences import blank_details, counted, join_words
-from harness.compare.text.tuning import list_jobs, widen_tune_command
+from harness.compare.text.tuning import drop_advice_on_rate, list_jobs, offers_tuning, widen_tune_command
 from harness.terminal.caveats import Caveat
+from harness.terminal.speedup import FAIR
 
 # Labels by the kind of caveat. These two replace the usual ones, since a comparison has other lines labelled baseline.
 LABELS = {"short_baseline": "short baselines", "no_baseline": "no baseline"}
@@ -21,7 +22,7 @@ def describe_run_caveats(lines: Sequence[Line]) -> Iterator[tuple[str, str]]:
             groups.setdefault(identify_caveat(caveat), []).append((line, caveat))
     design = Design([line.cell for line in lines])
     runs = [run for line in lines for run in line.cell.runs]
-    runs.sort(key=lambda run: run.directory)  # so that the command to tune them all does not change with their ranks
+    leaves_rates_to_tuning = offers_tuning(runs)
     for group in groups.values():
         first, caveat = group[0]
         affected = {id(line): line for line, _ in group}  # each line once, even if it has the caveat several times
@@ -30,6 +31,8 @@ def describe_run_caveats(lines: Sequence[Line]) -> Iterator[tuple[str, str]]:
             rows += f" ({caveat.traits.mark})"
         if any(other.sentence != caveat.sentence for _, other in group):
             rows += ", for example"
+        if leaves_rates_to_tuning and not caveat.fix.startswith(FAIR):
+            caveat = caveat._replace(fix=drop_advice_on_rate(caveat.fix))
         text = widen_tune_command(caveat.text, list_jobs(first.cell.first_run, runs))
         is_of_table = caveat.kind in ("speed_change", "machines")  # these concern the whole table, so name no rows
         yield LABELS.get(caveat.kind, caveat.traits.label), text if is_of_table else f"in {rows}, {text}"

@@ -1,17 +1,46 @@
-"""Replaces the advice to tune one job's baseline by one command for its whole sweep.
+"""Words the advice to tune a sweep: one command for all its jobs, which replaces their advice on the learning rate.
 
-That command tunes all jobs, or measures a recipe: the problem's best sequential settings, which all algorithms inherit.
+One rate is too low for workers that average their steps, and may be too high for stale updates. So the jobs' own advice
+would contradict itself, and a changed rate would reach the baseline too.
 """
 
+import re
 import shlex
 from collections.abc import Sequence
 
 from harness.compare.reading.run import Run
+from harness.compare.verdict.repeating import read_hydra_command
+from harness.terminal.caveats import WARNING
+from harness.terminal.speedup import FAIR
 
 COMMAND = "speedup/tune_command"  # the key in `summary.json` of the command that tunes one run
-CHOSEN_BY_TUNING = ("seed", "algorithm.learning_rate")  # a tuning refuses several values of these
-RECIPE_COMMAND = "speedup/recipe_command"  # the key of the command that measures a recipe, if the problem has none
-MANY_ROWS = 6  # from so many settings to tune on, a recipe is much cheaper, since it tunes only three, on one worker
+RATE = "algorithm.learning_rate"
+CHOSEN_BY_TUNING = ("seed", RATE)  # a tuning refuses several values of these
+
+
+def offers_tuning(runs: Sequence[Run]) -> bool:
+    """Return whether some runs are the jobs of one sweep, and the warning of one has the command that tunes it."""
+    if not runs or len(list_jobs(runs[0], runs)) < len(runs):
+        return False
+    return any(FAIR in (run.summary.get(WARNING) or "") for run in runs)
+
+
+def drop_advice_on_rate(advice: str) -> str:
+    """Return a job's advice without its suggestions to raise or lower the learning rate.
+
+    >>> drop_advice_on_rate("try algorithm.learning_rate=0.025")
+    ''
+    >>> drop_advice_on_rate("eval/loss was 0.9 at best: try algorithm.learning_rate=0.025, or set another target.value")
+    'eval/loss was 0.9 at best: set another target.value'
+    """
+    # Runs store their advice only as text. Each of its clauses is followed by a sign, such as ": " or ", or ".
+    remaining = ""
+    sign = ""
+    for clause, next_sign in re.findall(r"(.+?)(: |; |, or |$)", advice):
+        if RATE not in clause:
+            remaining += sign + clause
+            sign = next_sign
+    return remaining
 
 
 def widen_tune_command(warning: str, runs: Sequence[Run]) -> str:
@@ -21,33 +50,39 @@ def widen_tune_command(warning: str, runs: Sequence[Run]) -> str:
     if not quoted:
         return warning
     # One command may be the beginning of another, so replace the longest that the warning quotes.
-    return warning.replace(max(quoted, key=len), _find_cheaper_recipe(runs) or join_commands(commands))
+    command = max(quoted, key=len)
+    by_job = []
+    for run in runs:
+        if run.has_blown_up:  # it has no command, and needs another rate most of all
+            by_job.append(_adapt_command(command, run))
+        elif COMMAND in run.summary:
+            by_job.append(run.summary[COMMAND])
+    return warning.replace(command, join_commands(by_job))
 
 
-def _find_cheaper_recipe(runs: Sequence[Run]) -> str:
-    """Return the command for a recipe, if one serves all runs and saves most of their tuning; else ""."""
-    summaries = [run.summary for run in runs if COMMAND in run.summary]
-    if not all(RECIPE_COMMAND in summary for summary in summaries):
-        return ""
-    rows = {_drop_machine(summary[COMMAND]) for summary in summaries}  # the distinct settings that would be tuned
-    recipes = {_drop_machine(summary[RECIPE_COMMAND]) for summary in summaries}
-    return str(summaries[0][RECIPE_COMMAND]) if len(rows) >= MANY_ROWS and len(recipes) == 1 else ""
-
-
-def _drop_machine(command: str) -> frozenset[str]:
-    """Return the words of a command without its seed and its machine, which hardly change what has to be tuned."""
-    words = shlex.split(command)
-    workers = [word for word in words if word.startswith("hardware.num_workers=")]  # of the hardware, only this stays
-    others = [word for word in words if not word.lstrip("+").startswith(("seed=", "hardware"))]
-    return frozenset(workers + others)
+def _adapt_command(command: str, run: Run) -> str:
+    """Return the command that tunes another job of the sweep, with the values, algorithm and hardware of this run."""
+    settings = _read_settings(command)
+    arguments, _ = read_hydra_command(run)
+    for key, value in _read_settings(shlex.join(arguments)).items():
+        if key in settings or key.lstrip("+~").startswith(("algorithm", "hardware")):
+            settings[key] = value
+    return shlex.join(key + value for key, value in settings.items())
 
 
 def list_jobs(job: Run, runs: Sequence[Run]) -> list[Run]:
-    """Return the runs that belong to the same sweep as `job`; none if it is no job of a sweep."""
+    """Return the runs that belong to the same sweep as `job`, in its order; none if it is no job of a sweep."""
     sweep = job.manifest.get("group")
     if not sweep:
         return []
-    return [run for run in runs if run.manifest.get("group") == sweep]
+    jobs = [run for run in runs if run.manifest.get("group") == sweep]
+    return sorted(jobs, key=_read_job_number)
+
+
+def _read_job_number(job: Run) -> tuple[int, str]:
+    """Return the number with which the name of a job's folder begins, or 0 if it has none, and then that name."""
+    number = job.directory.name.partition("-")[0]
+    return int(number) if number.isdecimal() else 0, job.directory.name
 
 
 def join_commands(commands: Sequence[str]) -> str:

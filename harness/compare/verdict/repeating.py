@@ -122,7 +122,7 @@ def _parse_key(argument: str) -> str:
 def _find_command(cell: Cell) -> tuple[list[str], Path] | None:
     """Return the arguments and the working folder of the first run in the cell that has recorded its arguments."""
     for run in cell.runs:
-        arguments, folder = _read_hydra_command(run)
+        arguments, folder = read_hydra_command(run)
         if "arguments" in run.manifest:  # a resumed run's arguments are newer than Hydra's copy
             arguments = [*run.manifest["arguments"], *select_slurm_overrides(arguments)]
         if arguments:
@@ -130,7 +130,7 @@ def _find_command(cell: Cell) -> tuple[list[str], Path] | None:
     return None
 
 
-def _read_hydra_command(run: Run) -> tuple[list[str], Path]:
+def read_hydra_command(run: Run) -> tuple[list[str], Path]:
     """Return Hydra's copy of a run's arguments, which is empty if it was not kept, and the run's working folder."""
     import yaml  # noqa: PLC0415 - few comparisons need it
 

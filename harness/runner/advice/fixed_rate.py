@@ -28,7 +28,7 @@ def warn_about_fixed_rate(setup: Setup, summary: Summary) -> Caveat | None:
         return None
     cause = "since the workers average their steps at the learning rate of one worker"
     tune_command = summary.get("speedup/tune_command")
-    fix = FAIR + tune_command if tune_command else "for a fair comparison, raise algorithm.learning_rate"
+    fix = FAIR + tune_command if tune_command else "for a fair comparison, tune its rate and the baseline's separately"
     return Caveat("unfair", f"the statistical efficiency is about 1 / workers, {cause}", fix)
 
 

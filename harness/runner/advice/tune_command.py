@@ -110,8 +110,9 @@ def is_inside(key: str, places: tuple[str, ...]) -> bool:
 
 def _list_tuning_settings(setup: Setup) -> list[str]:
     """Return a run's overrides without those that a tuning chooses by itself."""
-    # A tuning sets the length of its trials, unless the learning rate schedule depends on the run's length.
-    keeps_length = bool(why_length_matters(setup))
+    # A tuning sets the length of its trials, unless the schedule depends on the budget, or the target is taken from it.
+    takes_target = setup.settings.target.level is None and setup.settings.budget.limits_samples
+    keeps_length = takes_target or bool(why_length_matters(setup))
     budget = ("budget.seconds", "budget.until_target") if keeps_length else ("budget.",)
     left_out = (*budget, "baseline=", "resume=", "sweep=", "checkpoint.", "faults.", "faults/")
     overrides = merge_overrides(setup.invocation.overrides, [])  # without what resumes or replays an earlier run

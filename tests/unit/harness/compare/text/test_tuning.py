@@ -1,8 +1,8 @@
 """The command that a sweep offers for a fair comparison."""
 
+import json
 import shlex
 from itertools import product
-from types import SimpleNamespace
 
 import pytest
 from run_folders import write_run
@@ -10,8 +10,10 @@ from run_folders import write_run
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs
 from harness.compare.text.run_caveats import describe_run_caveats
-from harness.compare.text.tuning import join_commands, widen_tune_command
+from harness.compare.text.tuning import drop_advice_on_rate, join_commands
 from harness.records.record import Record
+from harness.terminal.caveats import Caveat, store_caveats_
+from harness.terminal.speedup import FAIR
 
 
 def test_the_sweep_and_its_report_offer_to_tune_all_algorithms_also_those_without_the_warning(tmp_path):
@@ -26,30 +28,67 @@ def test_the_sweep_and_its_report_offer_to_tune_all_algorithms_also_those_withou
     assert [*describe_run_caveats(table.lines)] == [("warning", f"in 2 rows of ddp and gossip, {offer}")]
 
 
+def write_job(sweep, number, overrides, caveat=None, **summary):
+    """Write a job of a sweep with its command to tune, and with Hydra's copy of its overrides."""
+    settings = dict(word.split("=") for word in overrides.split())
+    summary = {"speedup/tune_command": f"twinclock tune {overrides}", "perf/time_per_epoch_s": 1.0} | summary
+    store_caveats_(summary, [caveat])
+    folder = sweep / f"{number}-{settings['algorithm']}"
+    write_run(folder, algorithm=settings["algorithm"], workers=int(settings["hardware.num_workers"]), **summary)
+    Record(folder).amend({"group": sweep.name})
+    typed = {"hydra": [], "task": [*overrides.split(), "baseline=fresh"]}
+    hydra = {"runtime": {"config_sources": [], "cwd": str(sweep)}, "overrides": typed}
+    (folder / ".hydra").mkdir()
+    (folder / ".hydra/hydra.yaml").write_text(json.dumps({"hydra": hydra}))
+
+
+def write_unfair_job(sweep, number, overrides, **summary):
+    write_job(
+        sweep, number, overrides, Caveat("unfair", "it is unfair", f"{FAIR}twinclock tune {overrides}"), **summary
+    )
+
+
+def list_warnings(*folders):
+    (table,) = tables(read_runs(folders)[0])
+    return [sentence for _, sentence in describe_run_caveats(table.lines)]
+
+
+def test_a_large_sweep_offers_its_own_command_with_its_values_in_their_order(tmp_path):
+    recipe = {"speedup/recipe_command": "twinclock tune --recipe"}
+    for number, (name, workers) in enumerate(product(("ddp", "gossip", "local_sgd", "fsdp"), (4, 8, 16))):
+        write_unfair_job(tmp_path, number, f"algorithm={name} hardware.num_workers={workers}", **recipe)
+    (warning,) = list_warnings(tmp_path)
+    assert warning.endswith(f"{FAIR}twinclock tune algorithm=ddp,gossip,local_sgd,fsdp hardware.num_workers=4,8,16")
+
+
+def test_the_command_also_tunes_the_jobs_that_diverged(tmp_path):
+    write_unfair_job(tmp_path, 0, "algorithm=ddp hardware.num_workers=4")
+    diverged = {"run/status": "diverged", "speedup/tune_command": None}
+    write_job(tmp_path, 1, "algorithm=diloco hardware.num_workers=8 algorithm.period=2", **diverged)
+    (warning,) = list_warnings(tmp_path)
+    assert warning.endswith("twinclock tune algorithm=ddp,diloco hardware.num_workers=4,8 algorithm.period=2")
+
+
+@pytest.mark.parametrize(("other_sweep", "keeps_fix"), [("first", False), ("second", True)])
+def test_the_command_replaces_the_advice_on_rates_of_the_jobs_that_it_tunes(tmp_path, other_sweep, keeps_fix):
+    write_unfair_job(tmp_path / "first", 0, "algorithm=ddp hardware.num_workers=4")
+    rose = Caveat("unsteady", "train/loss rose", "try algorithm.learning_rate=0.025")
+    write_job(tmp_path / other_sweep, 1, "algorithm=hogwild hardware.num_workers=4", rose)
+    (warning,) = [warning for warning in list_warnings(tmp_path) if rose.sentence in warning]
+    assert (rose.fix in warning) == keeps_fix
+
+
 @pytest.mark.parametrize(
-    ("workers", "optimizers", "has_recipes", "offers_recipe"),
+    ("advice", "remaining"),
     [
-        ((2, 4, 8), ("sgd",), True, True),
-        ((2, 4), ("sgd",), True, False),  # four rows cost hardly more than a recipe, on however many machines
-        ((2, 4, 8), ("sgd", "adam"), True, False),  # a recipe has one optimizer
-        ((2, 4, 8), ("sgd",), False, False),  # the runs have a schedule, or a typed rate
+        ("it fell slowly: try a larger algorithm.learning_rate or algorithm.batch_size=8", "it fell slowly"),
+        ("set an easier target.value, or lower algorithm.learning_rate", "set an easier target.value"),
+        ("use equal shards; if that does not help, try algorithm.learning_rate=0.1", "use equal shards"),
+        ("it fell: judging by its curve, budget.epochs=39 reaches the target", None),
     ],
 )
-def test_a_sweep_offers_a_recipe_only_where_one_saves_most_of_the_tuning(
-    workers, optimizers, has_recipes, offers_recipe
-):
-    runs = []
-    for name, count, optimizer, machine in product(("ddp", "gossip"), workers, optimizers, ("sim_cpu", "sim_dgx")):
-        common = f"problem=mine algorithm/optimizer={optimizer} hardware={machine}"
-        summary = {"speedup/tune_command": f"twinclock tune algorithm={name} hardware.num_workers={count} {common}"}
-        if has_recipes:
-            summary["speedup/recipe_command"] = f"twinclock tune --recipe {common}"
-        runs.append(SimpleNamespace(summary=summary))
-    offer = widen_tune_command(f"unfair: {runs[0].summary['speedup/tune_command']}", runs)
-    if offers_recipe:
-        assert offer == "unfair: twinclock tune --recipe problem=mine algorithm/optimizer=sgd hardware=sim_cpu"
-    else:
-        assert offer.startswith("unfair: twinclock tune algorithm=ddp,gossip hardware.num_workers=2,4")
+def test_other_advice_than_that_on_the_rate_stays(advice, remaining):
+    assert drop_advice_on_rate(advice) == (remaining or advice)
 
 
 def test_a_joined_command_keeps_its_folders_and_lists_and_leaves_the_rate_to_the_tuning():
