@@ -12,6 +12,11 @@ untimed/    keeps its set-up and its compilations off the clock
 
 `Worker` is final and holds the rules that are the same everywhere (budget, order of samples, snapshots).
 What differs between a pinned thread, a process and a simulated rank is behind `Place`.
+
+Each rank has one `Worker` and one `Place`, its backend (`harness/core/contract/place.py`). The `Program` says what
+all ranks train. A rank's own state lies in the worker's parts: the `Sampler` has its position in the samples, the
+`Observer` its counts, and `State` what it saves. The parts of different ranks agree through the run's named counters.
+`place.add(name, amount)` raises one atomically and returns its old value, so adding 0 reads it.
 """
 
 from collections.abc import Hashable, Iterator, Sequence

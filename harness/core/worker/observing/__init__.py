@@ -1,5 +1,11 @@
 """Counts a worker's samples, bytes and measures, and takes the snapshots of its model.
 
+An evaluation point is a number of samples. A *milestone* is one that gives a row of the history, and a *probe* is one
+that only locates the target. A *snapshot* is the copy of the model that a worker reports there.
+
+Each worker has one `Observer`, which has the run's counts as of this worker's last step. Its two `Points` know which
+milestones and probes the worker has passed, and its `MeasuredCurves` have the sums that are not sent yet.
+
 observer.py             `worker.observe`: counts, and takes a snapshot at each evaluation point
 chunk_observer.py       the observer for native kernels
 waiting_observer.py     the observer for simulated workers that wait for an evaluation

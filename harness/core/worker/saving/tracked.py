@@ -82,7 +82,11 @@ class Tracked:
         return self._resumption is not None and self._resumption.has_saved(name)
 
     def restore_runtime(self) -> float:
-        """Restore the harness's own state, and return the epochs before the next step; see `Resumption`."""
+        """Restore the harness's own state, and return the epochs before the next step; see `Resumption`.
+
+        Raises:
+            UserError: if the checkpoint has state that the algorithm does not track.
+        """
         assert self._resumption is not None
         epochs = self._resumption.restore_runtime(self.runtime, has_named_model=self._named is not None)
         self.counting.resume()
