@@ -14,6 +14,8 @@ TRY = "advice/try"
 TUNE = "advice/tune"
 TWIN = "advice/twin"
 CHANGES = {"speedup/command": TRY, "speedup/tune_command": TUNE, "run/twin_command": TWIN}
+# A tuning chooses these settings itself, so a sweep's values of them are left out of its command or call.
+CHOSEN_BY_TUNING = ("seed", "algorithm.learning_rate", "problem.learning_rate", "problem.minibatch_learning_rate")
 
 _is_python_caller = ContextVar("is_python_caller", default=False)
 

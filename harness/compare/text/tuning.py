@@ -10,12 +10,12 @@ from collections.abc import Sequence
 
 from harness.compare.reading.run import Run
 from harness.compare.verdict.repeating import read_hydra_command
+from harness.terminal.calls import CHOSEN_BY_TUNING
 from harness.terminal.caveats import WARNING
 from harness.terminal.speedup import FAIR
 
 COMMAND = "speedup/tune_command"  # the key in `summary.json` of the command that tunes one run
 RATE = "algorithm.learning_rate"
-CHOSEN_BY_TUNING = ("seed", RATE)  # a tuning refuses several values of these
 
 
 def offers_tuning(runs: Sequence[Run]) -> bool:
@@ -97,8 +97,8 @@ def join_commands(commands: Sequence[str]) -> str:
             values_by_key.setdefault(key, {})[value] = None
     words = []
     for key, values in values_by_key.items():
-        is_refused = len(values) > 1 and key.strip("+=") in CHOSEN_BY_TUNING
-        if not is_refused:
+        is_left_out = len(values) > 1 and key.strip("+=") in CHOSEN_BY_TUNING
+        if not is_left_out:
             words.append(key + ",".join(values))
     return shlex.join(words)
 

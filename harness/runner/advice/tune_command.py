@@ -13,8 +13,8 @@ from harness.runner.checks.budget import why_length_matters
 from harness.runner.checks.streams import lacks_length
 from harness.runner.defaults.recipe import build_recipe_optimizer, get_recipe
 from harness.runner.setup import Setup
-from harness.settings.folders import shown
-from harness.terminal.calls import TUNE, find_changes
+from harness.settings.folders import folders, shown
+from harness.terminal.calls import CHOSEN_BY_TUNING, TUNE, find_changes
 from harness.terminal.commands import typed
 
 # A recipe, which is a problem's best sequential training, is measured on one worker. So its command drops the run's
@@ -33,7 +33,8 @@ def summarize_tuning(setup: Setup) -> Summary:
     is_baseline_automatic = setup.settings.baseline in FOUND  # it is not named by its id, or turned off
     if not is_baseline_automatic or why_not_tunable(setup):
         return {}
-    config_dirs = setup.invocation.config_dirs
+    _built_in, *users_folders = folders(setup.invocation.arguments)  # a tuning takes no hydra.searchpath
+    config_dirs = list(map(str, users_folders))
     entries: Summary = {"speedup/baseline_tuned": False}
     entries["speedup/tune_command"] = _format_command(config_dirs, _list_tuning_settings(setup))
     entries[TUNE] = _find_tuning_changes(setup)  # the overrides that this command adds to the run's, or drops
@@ -125,11 +126,11 @@ def _list_tuning_settings(setup: Setup) -> list[str]:
 def _find_tuning_changes(setup: Setup) -> dict[str, list[str]]:
     """Return how the settings of a tuning differ from those of a run, or of the sweep to which the run belongs."""
     varied = setup.invocation.varied if setup.invocation.is_job else {}
-    refused = [key for key in ("seed", "algorithm.learning_rate") if key in varied]  # a tuning takes one value of these
-    settings = [word for word in _list_tuning_settings(setup) if get_key(word) not in refused]
+    left_out = [key for key in CHOSEN_BY_TUNING if key in varied]
+    settings = [word for word in _list_tuning_settings(setup) if get_key(word) not in left_out]
     return find_changes([*setup.invocation.overrides, *setup.invocation.slurm_overrides], settings)
 
 
 def _format_command(config_dirs: Sequence[str], arguments: list[str]) -> str:
-    folders = [f"--config-dir={shown(Path(folder))}" for folder in config_dirs]
-    return f"{typed('tune')} {shlex.join([*folders, *arguments])}".strip()
+    flags = [f"--config-dir={shown(Path(folder))}" for folder in config_dirs]
+    return f"{typed('tune')} {shlex.join([*flags, *arguments])}".strip()

@@ -63,3 +63,8 @@ def test_a_tuning_keeps_the_budget_from_which_it_takes_its_target(typed, kept):
     run = setup("algorithm=all_reduce", "problem=digits_mlp", *SIMULATED, *typed.split())
     words = shlex.split(summarize_tuning(run)["speedup/tune_command"])
     assert [word for word in words if word.startswith("budget.")] == kept
+
+
+def test_a_folder_of_the_search_path_becomes_the_config_dir_of_the_tuning(tmp_path):
+    run = setup("algorithm=all_reduce", "problem=digits_mlp", *SIMULATED, f"hydra.searchpath=['file://{tmp_path}']")
+    assert f"--config-dir={tmp_path}" in shlex.split(summarize_tuning(run)["speedup/tune_command"])

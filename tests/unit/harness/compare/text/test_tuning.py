@@ -91,9 +91,10 @@ def test_other_advice_than_that_on_the_rate_stays(advice, remaining):
     assert drop_advice_on_rate(advice) == (remaining or advice)
 
 
-def test_a_joined_command_keeps_its_folders_and_lists_and_leaves_the_rate_to_the_tuning():
+@pytest.mark.parametrize("key", ["algorithm.learning_rate", "problem.minibatch_learning_rate"])
+def test_a_joined_command_keeps_its_folders_and_lists_and_leaves_the_rate_to_the_tuning(key):
     start = ["twinclock", "tune", "--config-dir=my study", "~target.loss", "seed=3"]
     commands = []
     for sizes, rate in product(("[8,8]", "[16]"), (0.1, 0.2)):
-        commands.append(shlex.join([*start, f"problem.hidden_sizes={sizes}", f"algorithm.learning_rate={rate}"]))
+        commands.append(shlex.join([*start, f"problem.hidden_sizes={sizes}", f"{key}={rate}"]))
     assert shlex.split(join_commands(commands)) == [*start, "problem.hidden_sizes=[8,8],[16]"]
