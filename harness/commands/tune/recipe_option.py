@@ -134,13 +134,8 @@ def _list_typed_values(setup: Setup, config: DictConfig) -> list[Line]:
         if group == "problem" and name in written and name != "recipe":
             lines.append((name, written[name], "as typed for the tuning"))
         if key == "target.loss":
-            lines.append(
-                (
-                    "target_loss",
-                    setup.settings.target.loss,
-                    "taken by the tuning" if setup.taken_from else "as typed for the tuning",
-                )
-            )
+            origin = "taken by the tuning" if setup.taken_from else "as typed for the tuning"
+            lines.append(("target_loss", setup.settings.target.loss, origin))
     return lines
 
 
