@@ -28,7 +28,7 @@ from harness.target import LOSS, Target, in_order
 
 BEST = "best"
 MOST_BYTES = 95_000  # for one baseline's manifest, summary and curve
-FEWEST_ROWS = 128  # a curve loses its further metrics rather than more of its rows
+FEWEST_ROWS = 128  # at this length, metrics are dropped instead of rows
 
 
 @dataclass(frozen=True)
@@ -92,7 +92,7 @@ class Reference:
         return median(self.factors or [1.0])
 
     def apply_timings(self, factors: Sequence[float]) -> "Reference":
-        """Return a run that has no timings yet with these, and with all its times at their median."""
+        """Return the run with all its times multiplied by the median of `factors`. Call this only once."""
         factor = median(factors or [1.0])
         rows = scale_rows(self.rows, factor)
         return replace(self, rows=rows, summary=scale_times(self.summary, factor), factors=factors)
@@ -148,8 +148,12 @@ def find_stored(record: Record, baseline_id: str) -> Reference | None:
     return None
 
 
-def fit_size(reference: Reference) -> Reference:
-    """Return a baseline whose curve is thinned, if it would take more than `MOST_BYTES` in the file."""
+def shrink_curve(reference: Reference) -> Reference:
+    """Return a baseline that takes at most `MOST_BYTES` in the file. Its curve may lose rows, and then metrics.
+
+    A thinned curve is that of a baseline with fewer evaluations, and its times to a new target have a wider interval.
+    The run uses it too, so that its summary, its tables and W&B agree. The time to its own target stays exact.
+    """
     rows = reference.rows
     count = len(rows)
     while _count_bytes(reference) > MOST_BYTES and count > FEWEST_ROWS:

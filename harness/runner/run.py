@@ -67,7 +67,7 @@ def run_config(
             except (Exception, KeyboardInterrupt) as failure:
                 outcome = make_failed_outcome(info, failure)
             else:
-                outcome = baselines.complete(outcome, recording.keep_results)  # those that need the run's length
+                outcome = baselines.train_late(outcome, recording.keep_results)  # those that need the run's length
                 outcome = baselines.time_again(outcome, recording.keep_results)  # repeats a short real run
                 outcome = baselines.add_speedups(outcome)
                 references = baselines.references
@@ -100,7 +100,7 @@ def execute_and_record(
     except (Exception, KeyboardInterrupt) as failure:
         outcome = make_failed_outcome(info, failure)
     else:
-        outcome = baselines.complete(outcome, recording.keep_results)
+        outcome = baselines.train_late(outcome, recording.keep_results)
         outcome = baselines.time_again(outcome, recording.keep_results)
         outcome = baselines.add_speedups(outcome)
         add_advice_(outcome, setup, info, baselines.references)

@@ -17,7 +17,7 @@ from harness.compare.ranking.rows import tables
 from harness.compare.reading.run import Run
 from harness.compare.text.sentences import counted
 from harness.errors import UserError
-from harness.records.baselines import BEST, Reference, add_baselines, fit_size
+from harness.records.baselines import BEST, Reference, add_baselines, shrink_curve
 from harness.records.record import BASELINE_JOB_FILE, Record
 from harness.records.time_scale import AWAITS_BASELINE, BEST_FACTOR
 from harness.runner.resume.lock import has_live_holder
@@ -71,7 +71,7 @@ def _rewrite_summary(run: Run, recorded: Run) -> None:
     best = run.baseline
     if best and best.id not in (run.id, own_id(run)) and best.has_curve:  # an old run's baseline may be gone
         reference = best.stored or Reference.from_record(Record(best.directory)).apply_timings([best.time_scale])
-        add_baselines(record, {BEST: fit_size(reference)})
+        add_baselines(record, {BEST: shrink_curve(reference)})
     retained = {key: value for key, value in recorded.summary.items() if key in run.summary}  # drops obsolete keys
     new = {key: value for key, value in run.summary.items() if is_speedup(key)}
     record.finish(retained | new, "finished")

@@ -26,7 +26,7 @@ from harness.commands.tune.executing import as_overrides
 from harness.commands.tune.study import Winner
 from harness.compare.grouping.statistics import Interval, geometric_mean, ratio, unpaired_ratio
 from harness.compare.verdict.judge import LOST, TIED, UNDECIDED, WON, Times, Verdict, combine_outcomes, judge
-from harness.records.baselines import Reference, add_baselines, fit_size
+from harness.records.baselines import Reference, add_baselines, shrink_curve
 from harness.records.judging import judge_crossing
 from harness.records.metrics import Summary, compare
 from harness.records.noise import Noise
@@ -216,7 +216,7 @@ class Contest:
         if self.baseline is None:
             return
         for seed in self.baseline.summaries:
-            baseline = fit_size(Reference.from_record(Record(Path(self.baseline.winner.runs[seed].record))))
+            baseline = shrink_curve(Reference.from_record(Record(Path(self.baseline.winner.runs[seed].record))))
             for row in self.rows:
                 if summary := row.summaries.get(seed):
                     record = Record(Path(row.winner.runs[seed].record))

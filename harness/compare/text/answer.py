@@ -25,10 +25,10 @@ from harness.compare.text.sentences import (
     name_marks,
 )
 from harness.compare.text.simulator import judge_simulator, list_true_twins, suggest_calibration
-from harness.compare.text.standings import describe_open_baseline
+from harness.compare.text.standings import describe_unranked_baseline
 from harness.compare.verdict.contests import KINDS, hold_main_contest, list_map_contests
 from harness.compare.verdict.decisions import Winner, find_faster_baseline, winner
-from harness.compare.verdict.duels import is_baseline_open, judge_speedup
+from harness.compare.verdict.duels import is_baseline_unranked, judge_speedup
 from harness.compare.verdict.judge import TIED, UNDECIDED
 from harness.compare.verdict.undecided import Undecided
 from harness.target import LOSS
@@ -207,8 +207,8 @@ def _describe_open_races(races: Sequence[Undecided]) -> str:
 def _describe_speedup(line: Line) -> str:
     """Return how a row compares with its baseline, with the interval and any doubts; "" if it has no speedup."""
     speedup = line.speedups.get("time_to_target")
-    if line.key == TARGET and is_baseline_open(line):
-        return f"undecided against its baseline, which {describe_open_baseline(line)}"
+    if line.key == TARGET and is_baseline_unranked(line):
+        return f"undecided against its baseline, which {describe_unranked_baseline(line)}"
     if not speedup:
         return ""
     phrase = f"{describe_ratio(speedup)} as fast as its baseline"

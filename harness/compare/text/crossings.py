@@ -15,13 +15,13 @@ LISTED = 3  # the most values that a sentence lists
 # The words for outcomes without a winner. `_OPEN` is for later clauses, and `_OPEN_AT_FIRST` names both sides in {}.
 _OPEN = {TIED: "they tie", UNDECIDED: "their order is undecided", STOPPED: "a run stopped too early to tell"}
 _OPEN[STALLED] = "the baseline has stalled short of the target"
-_OPEN[GONE] = "the baseline has no curve in these folders"
+_OPEN[GONE] = "the baseline has no stored curve"
 _OPEN_AT_FIRST = {
     TIED: "{} tie",
     UNDECIDED: "the order of {} is undecided",
     STOPPED: "a run stopped too early to rank {}",
     STALLED: "the baseline has stalled short of the target, which leaves the order of {} open",
-    GONE: "the baseline has no curve in these folders, which leaves the order of {} open",
+    GONE: "the baseline has no stored curve, which leaves the order of {} open",
 }
 
 

@@ -54,7 +54,7 @@ def _ask_for_seeds(contests: Sequence[Contest]) -> str:
 def _ask_for_better_baseline(contests: Sequence[Contest]) -> str:
     """Return advice if a contest is open because its sequential baseline stopped too early or is gone; else ""."""
     for contest in contests:
-        # In a duel, no `rival` means the baseline, and no `verdict` means that it has neither a time nor lost.
+        # In a duel, no `rival` means the baseline, and no `verdict` means that it has no time, but has not lost.
         if any(duel.rival is None and duel.verdict is None for duel in contest.result.duels):
             return _advise_on_baseline(contest.finishers[0])
     return ""
@@ -63,7 +63,7 @@ def _ask_for_better_baseline(contests: Sequence[Contest]) -> str:
 def _advise_on_baseline(leader: Line) -> str:
     """Return why the baseline of a leader has no time to the target, and what would give it one."""
     if is_baseline_gone(leader):
-        return "the baseline's curve is missing: put the folder baselines of the runs' runs_dir beside these runs"
+        return "the baseline's curve is missing: compare these runs where they were made, or copy their whole runs_dir"
     trend = judge_stopped_baseline(leader)
     if trend == Trend.PROMISING:
         fix = "repeat the runs with a larger budget, such as budget.epochs=null budget.until_target=true"

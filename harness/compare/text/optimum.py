@@ -17,9 +17,9 @@ from harness.compare.text.sentences import (
     join_clauses,
     name_marks,
 )
-from harness.compare.text.standings import describe_beaten, describe_failures, describe_open_baseline
+from harness.compare.text.standings import describe_beaten, describe_failures, describe_unranked_baseline
 from harness.compare.verdict.contests import Contest, list_races
-from harness.compare.verdict.duels import THROUGHPUT, is_baseline_open, judge_speedup
+from harness.compare.verdict.duels import THROUGHPUT, is_baseline_unranked, judge_speedup
 from harness.compare.verdict.judge import LOST, TIED
 from harness.terminal.caveats import SPEEDUP
 from harness.terminal.summary import written
@@ -74,8 +74,8 @@ def describe_optimum(table: Table, contest: Contest, sweep: Sweep) -> list[str]:
 def _describe_baseline(table: Table, best: Line, key: str) -> str:
     """Return how the best cell stands against sequential training; "" if it wins, or has no baseline."""
     rival = SEQUENTIAL if key == TARGET else f"{SEQUENTIAL} in throughput"
-    if key == TARGET and is_baseline_open(best):
-        return f"{SEQUENTIAL.capitalize()} {describe_open_baseline(best)}, so it is not ranked"
+    if key == TARGET and is_baseline_unranked(best):
+        return f"{SEQUENTIAL.capitalize()} {describe_unranked_baseline(best)}, so it is not ranked"
     verdict = judge_speedup(best, key)
     if verdict is None or verdict.wins:
         return ""

@@ -9,7 +9,7 @@ from harness.compare.text.sentences import ONE_WORKER, describe_ratios, join_cla
 from harness.compare.verdict.contests import Contest
 from harness.compare.verdict.duels import (
     is_baseline_gone,
-    is_baseline_open,
+    is_baseline_unranked,
     judge_lines,
     judge_speedup,
     judge_stopped_baseline,
@@ -58,10 +58,10 @@ def describe_failures(contest: Contest, name: Name) -> list[str]:
     return [f"{name(lines)} {failure}" for failure, lines in lines_by_failure.items()]
 
 
-def describe_open_baseline(line: Line) -> str:
+def describe_unranked_baseline(line: Line) -> str:
     """Return why the baseline of a cell has no time to the target, as a predicate such as "stalled"."""
     if is_baseline_gone(line):
-        return "has no curve in these folders"
+        return "has no stored curve"
     return _ENDS[judge_stopped_baseline(line)]
 
 
@@ -102,8 +102,8 @@ def _describe_speedups(contest: Contest, front: Sequence[Line], name: Name, pron
 
     If all of them have the same outcome, `pronoun` replaces their names, which the sentence before has given.
     """
-    if contest.key == TARGET and is_baseline_open(front[0]):
-        return f"{name([front[0]])} is undecided against {ONE_WORKER}, which {describe_open_baseline(front[0])}"
+    if contest.key == TARGET and is_baseline_unranked(front[0]):
+        return f"{name([front[0]])} is undecided against {ONE_WORKER}, which {describe_unranked_baseline(front[0])}"
     verdicts = [(line, judge_speedup(line, contest.key)) for line in front]
     clauses = []
     for outcome in (WON, TIED, UNDECIDED, LOST):

@@ -19,7 +19,7 @@ from harness.compare.verdict.duels import (
     THROUGHPUT,
     collect_times,
     find_baseline_time,
-    is_baseline_open,
+    is_baseline_unranked,
     judge_lines,
     judge_speedup,
 )
@@ -136,7 +136,7 @@ class Contest:
             is_variant = self.joins_variants and bool(self.tied) and line.cell.option == self.winner
             duels.append(Duel(line, self.judge_against(line), is_variant))
         duels += [Duel(race.line, None) for race in self.races]  # a rival that stopped too early gets no verdict
-        if self.key == TARGET and is_baseline_open(self.leader):
+        if self.key == TARGET and is_baseline_unranked(self.leader):
             duels.append(Duel(None, None))
         elif against_baseline:
             duels.append(Duel(None, against_baseline))

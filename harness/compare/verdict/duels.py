@@ -74,7 +74,7 @@ def find_baseline_time(line: Line) -> float:
     return geometric_mean([times_s]).value
 
 
-def is_baseline_open(line: Line) -> bool:
+def is_baseline_unranked(line: Line) -> bool:
     """Return whether a cell's baseline cannot be ranked: it is gone, or it stopped before the cell reached the target.
 
     A baseline that was only meant to give a throughput, which `LIMIT` in the run's summary says, does not count.
@@ -83,11 +83,11 @@ def is_baseline_open(line: Line) -> bool:
 
 
 def is_baseline_gone(line: Line) -> bool:
-    """Return whether a cell had a baseline whose curve would be needed for the table's target, but cannot be found."""
+    """Return whether a cell lacks the curve of its own baseline for the table's target, and has lost to no other."""
     for run in line.cell.runs:
         needs_curve = ID in run.summary and LIMIT not in run.summary and (run.is_retargeted or run.has_chosen_target)
-        if needs_curve and not any(baseline.has_curve for baseline in (run.baseline, run.own_baseline) if baseline):
-            return True
+        if needs_curve and not (run.own_baseline and run.own_baseline.has_curve):
+            return not is_slowdown(line)
     return False
 
 

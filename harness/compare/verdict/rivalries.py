@@ -25,7 +25,7 @@ class Meeting(NamedTuple):
     """How one side has done against the other under one condition.
 
     Args:
-        outcome: one of the judge's outcomes, or one of the three above; "" if neither side has a result.
+        outcome: one of the judge's outcomes, `STOPPED`, `STALLED` or `GONE`; "" if neither side has a result.
         lead: the slower side's time divided by the faster one's, if one has won and both have a time.
     """
 

@@ -57,7 +57,7 @@ class Baselines:
     def prepare(self) -> None:
         """Find or train the baselines, and time them.
 
-        The baselines of a run that may end early depend on its length, so `complete` trains them. Here, only those
+        The baselines of a run that may end early depend on its length, so `train_late` trains them. Here, only those
         that the index has already are timed, and only if the run's folder has not kept a baseline for a resume.
         """
         setup = self.setup
@@ -70,7 +70,7 @@ class Baselines:
             for role, reference in stored.list_trained():
                 self.timings.add_timings(reference, role)
 
-    def complete(self, outcome: Outcome, keep: Keep) -> Outcome:
+    def train_late(self, outcome: Outcome, keep: Keep) -> Outcome:
         """Train the baselines that had to wait for the run's end, and return the outcome with any failure in that.
 
         Args:
@@ -95,17 +95,15 @@ class Baselines:
         """Time the baselines that were trained after a real run, and repeat the run if it was short.
 
         Args:
-            keep: writes the results before the repetitions, so that a kill among them leaves a finished run.
+            keep: writes the results before the repetitions, so that any later kill leaves a finished run.
         """
         if self.timings is None or self.references is None or outcome.failure or outcome.was_told_to_stop:
             return outcome
         try:
             self._time_references(has_run=True)
-            span = find_short_span(self.setup, outcome.summary, self.references.baseline)
-            if span is not None:
-                keep(self.add_speedups(outcome), "finished")
+            keep(self.add_speedups(outcome), "finished")
             self.timings.announce_run(outcome.summary["run/id"])
-            if span is not None:
+            if span := find_short_span(self.setup, outcome.summary, self.references.baseline):
                 outcome.summary.update(time_short_run(span, self.progress))
         except KeyboardInterrupt:
             return replace(outcome, was_told_to_stop=True)
@@ -124,7 +122,7 @@ class Baselines:
             entries = summarize_speedups(outcome, self.setup, references, command_id, self.tuned)
         return replace(outcome, summary=outcome.summary | entries)
 
-    def complete_for_job(self, outcome: Outcome | None) -> References:
+    def find_for_other_job(self, outcome: Outcome | None) -> References:
         """Return the timed baselines of a run in another job. Pass its `outcome` if they depend on its length."""
         if outcome is not None:
             self._find_after(outcome)

@@ -144,7 +144,10 @@ def _repeat_span(
 
 
 def summarize_timings(summary: Summary, baseline: Reference) -> Summary:
-    """Return the entries that say on which timings a run's speedup rests. Their range is for a throughput of 1."""
+    """Return the summary entries that say on which timings a run's speedup rests.
+
+    The minimum and the maximum are ratios, which the caller multiplies by the speedup in throughput.
+    """
     entries: Summary = {TIMING_FACTOR: baseline.factor}
     if baseline.factors:
         median_s = baseline.summary.get("target/time_s") or baseline.summary["time/run_s"]

@@ -20,7 +20,7 @@ from rich.console import Console
 
 from harness.environment.claims import claim
 from harness.errors import Diverged, TwinclockError, UserError, require
-from harness.records.baselines import fit_size
+from harness.records.baselines import shrink_curve
 from harness.records.index import RunIndex
 from harness.records.metrics import compare, retarget
 from harness.records.mixed_loss import has_same_definition
@@ -140,7 +140,7 @@ class _Search:
             reference = self._find_for_role(role, baseline)
             if reference is None:
                 return None
-            reference = fit_size(reference)
+            reference = shrink_curve(reference)
             self.kept.keep(role, reference)
             if reference.limit:
                 self.progress.say(f"note: {ROLES[role]} {reference.limit}")
@@ -369,4 +369,4 @@ def _load_named_baseline(run_id: str, setup: Setup, index: RunIndex) -> Referenc
     require(has_same_definition(setup.problem, manifest), field, rule, manifest["name"])
     if changed := Origin(setup).dependencies.changed(record, in_doubt=False):
         raise UserError(f"{field} ran before {changed[0]} changed: run it again, or use baseline=auto")
-    return fit_size(reference.retarget(setup.settings.target))
+    return shrink_curve(reference.retarget(setup.settings.target))

@@ -10,7 +10,7 @@ from trained_runs import curve, write_baseline, write_sweep, write_trained
 import twinclock
 from harness.commands.sweeps.rebasing import rebase
 from harness.compare.reading.runs import read_runs
-from harness.records.baselines import Reference, add_baselines, fit_size, read_baselines
+from harness.records.baselines import Reference, add_baselines, read_baselines, shrink_curve
 from harness.records.record import Record
 from harness.target import Target
 
@@ -22,7 +22,7 @@ def write_holder(runs_dir: Path, rows: list[dict], target: Target | None = None)
     """Write a run that takes 8 s to a loss of 0.5, and that holds a baseline with these rows."""
     baseline = write_baseline(runs_dir, "sgd", rows, target=target)
     run = write_trained(runs_dir / "run", "ddp", curve(8, epochs=20), baseline, target=target)
-    add_baselines(Record(run), {"baseline": fit_size(Reference.from_record(Record(baseline)))})
+    add_baselines(Record(run), {"baseline": shrink_curve(Reference.from_record(Record(baseline)))})
     return run
 
 
@@ -93,4 +93,15 @@ def test_an_old_run_does_not_beat_a_baseline_that_is_gone(
     shutil.rmtree(tmp_path / "baselines")
     comparison = twinclock.compare(tmp_path / "sweep", target=asked)
     assert set(comparison.winners["outcome"]) == {"undecided"}
-    assert "has no curve in these folders" in repr(comparison) and "curve is missing" in repr(comparison)
+    assert "has no stored curve" in repr(comparison) and "curve is missing" in repr(comparison)
+
+
+@pytest.mark.parametrize(("needs", "outcome"), [(8, "undecided"), (1, "lost")])
+def test_a_weaker_sequential_row_does_not_stand_in_for_a_baseline_that_is_gone(
+    tmp_path: Path, needs: int, outcome: str
+) -> None:
+    write_trained(tmp_path / "sweep/ddp", "ddp", curve(2), write_baseline(tmp_path, "sgd", curve(1)))
+    write_trained(tmp_path / "sweep/sgd", "sgd(learning_rate=1)", curve(needs), workers=1)
+    shutil.rmtree(tmp_path / "baselines")
+    table = twinclock.compare(tmp_path / "sweep", target=0.6).to_dataframe().set_index("algorithm")
+    assert table["simulated_outcome"]["ddp"] == outcome

@@ -195,3 +195,11 @@ def test_a_real_speedup_lies_within_its_spread(tmp_path):
     summary = train(tmp_path, "hardware=cpu", "algorithm=all_reduce").summary
     assert summary["speedup/timings"] >= 2
     assert summary["speedup/throughput_min"] < summary["speedup/throughput"] < summary["speedup/throughput_max"]
+
+
+@pytest.mark.usefixtures("machine")
+def test_a_long_run_is_finished_with_its_speedup_before_its_advice_is_written(tmp_path, monkeypatch):
+    written = []
+    monkeypatch.setattr(running, "add_advice_", lambda *_: written.append(Record(tmp_path / "day/run").summary()))
+    train(tmp_path, *SIMULATED, "algorithm=all_reduce")
+    assert written[0]["run/status"] == "finished" and "speedup/throughput" in written[0]
