@@ -11,7 +11,8 @@ from contextlib import suppress
 
 from harness.commands.sweeps.log import LOG
 from harness.commands.workspaces import update_runs
-from harness.compare.ranking.baselines import TUNED, is_speedup
+from harness.compare.ranking.baselines import is_speedup
+from harness.compare.ranking.best_baseline import TUNED
 from harness.compare.ranking.references import ID, own_id
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.run import Run

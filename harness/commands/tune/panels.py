@@ -6,7 +6,8 @@ from pathlib import Path
 from harness.commands.tune.answer import Contest, Measured
 from harness.compare.grouping.cells import Cell
 from harness.compare.plots.catalogue import draw_plots, list_plots
-from harness.compare.ranking.baselines import Baseline, against
+from harness.compare.ranking.baselines import against
+from harness.compare.ranking.best_baseline import Baseline
 from harness.compare.ranking.lines import SPEEDUPS
 from harness.compare.ranking.rows import Table, rank_against
 from harness.compare.reading.run import Run

@@ -6,7 +6,7 @@ import plotly.graph_objects as go
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.plots.lines import Line
-from harness.compare.ranking.baselines import FROM_RECIPE, TUNED
+from harness.compare.ranking.best_baseline import FROM_RECIPE, TUNED
 
 SPEEDUP = "The speedup is the baseline's time to {goal} divided by the run's."
 THROUGHPUT = "The speedup in throughput is the run's samples a second divided by the baseline's."

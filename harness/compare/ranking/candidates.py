@@ -1,4 +1,4 @@
-"""Lists the sequential runs that compete for the best baseline of a machine. `baselines.py` picks the winner.
+"""Lists the sequential runs that compete for the best baseline of a machine. `best_baseline.py` picks it.
 
 The candidates are the compared runs and their baselines. `references.py` explains a run's "original" and "present" one.
 """

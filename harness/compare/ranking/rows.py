@@ -18,7 +18,8 @@ from harness.compare.grouping.design import Design
 from harness.compare.grouping.quantities import period, step_samples, value
 from harness.compare.grouping.twins import Twins, twins
 from harness.compare.ranking.autograd import add_caveat_on_autograd
-from harness.compare.ranking.baselines import Baseline, shared
+from harness.compare.ranking.baselines import shared
+from harness.compare.ranking.best_baseline import Baseline
 from harness.compare.ranking.chosen_target import choose_target
 from harness.compare.ranking.coverage import Nearest, nearest
 from harness.compare.ranking.errors import SPEEDUP_NAMES, Error, causes, error, errors, predicted, undisturbed

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 
 from harness.compare.grouping.cells import Cell
-from harness.compare.ranking.baselines import FROM_RECIPE, TUNED
+from harness.compare.ranking.best_baseline import FROM_RECIPE, TUNED
 from harness.compare.ranking.errors import SPEEDUP_NAMES, WHOLLY_MEASURED
 from harness.compare.ranking.lines import EPOCH, TARGET, Line
 from harness.compare.ranking.references import ID

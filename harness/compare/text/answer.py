@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from harness.compare.ranking.baselines import Baseline
+from harness.compare.ranking.best_baseline import Baseline
 from harness.compare.ranking.lines import SCRIPT_STEP, STEP, TARGET, Line
 from harness.compare.ranking.references import ID
 from harness.compare.ranking.rows import Table

@@ -15,7 +15,7 @@ from harness import target
 from harness.compare.grouping.machines import ANOTHER
 from harness.compare.grouping.quantities import average_bytes_to_target, global_batch, quantity, tokens_per_s
 from harness.compare.grouping.statistics import Interval
-from harness.compare.ranking.baselines import LIMIT
+from harness.compare.ranking.best_baseline import LIMIT
 from harness.compare.ranking.lines import RANKED_BY, SCRIPT_STEP, SPEEDUPS, TARGET, Line
 from harness.compare.ranking.rows import Row, Table
 from harness.compare.ranking.unnamed import find_unnamed_settings

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from harness.compare.ranking.baselines import TUNED
+from harness.compare.ranking.best_baseline import TUNED
 from harness.compare.ranking.lines import Line
 from harness.compare.ranking.rows import Table
 from harness.compare.text.sentences import deciding_sentence, describe_wait

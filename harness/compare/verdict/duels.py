@@ -7,7 +7,7 @@ from statistics import median_low
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.quantities import by_seed, value
 from harness.compare.grouping.statistics import geometric_mean
-from harness.compare.ranking.baselines import LIMIT
+from harness.compare.ranking.best_baseline import LIMIT
 from harness.compare.ranking.lines import SPEEDUPS, TARGET, Line
 from harness.compare.ranking.references import ID
 from harness.compare.reading.run import Run

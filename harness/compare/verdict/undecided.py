@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from decimal import ROUND_CEILING, Context
 
-from harness.compare.ranking.baselines import is_its_own_measure
+from harness.compare.ranking.best_baseline import is_its_own_measure
 from harness.compare.ranking.lines import EPOCH, TARGET, Line
 from harness.compare.reading.run import Run
 from harness.compare.reading.settings import depends_on_length, training
