@@ -15,6 +15,7 @@ from pathlib import Path
 from harness.compare.reading.naming import distinguished
 from harness.compare.reading.roles import assign_roles
 from harness.compare.reading.run import Run
+from harness.compare.reading.settings import read_target
 from harness.compare.reading.unsubmitted import count_unsubmitted
 from harness.compare.reading.versions import number_versions
 from harness.errors import UserError
@@ -84,8 +85,12 @@ def read_run(directory: Path) -> Run | Skipped:
 
 
 def normalize_run(run: Run) -> Run:
-    """Return a run whose manifest has today's format."""
-    return replace(run, manifest=normalize_manifest(run.manifest) | {"versions": find_versions(run.manifest)})
+    """Return a run whose manifest has today's format, and has the target that `baseline=tuned` has taken, if any."""
+    manifest = normalize_manifest(run.manifest) | {"versions": find_versions(run.manifest)}
+    config = manifest["config"]
+    if run.target.level is not None and "target" in config and read_target(config).level is None:
+        manifest["config"] = config | {"target": config["target"] | {"value": run.target.level}}
+    return replace(run, manifest=manifest)
 
 
 def complete_runs(runs: Sequence[Run]) -> list[Run]:
