@@ -1,14 +1,14 @@
 """Takes a target from sequential training, for a tuning that has none.
 
 The target lies nine tenths of the way from the initial value of the metric to the best value that one worker has
-halfway through the budget, at any learning rate. Each part of that rule has its reason:
+halfway through the budget, at its best learning rate. Each part of that rule has its reason:
 
-    any rate      a default rate may be far too low, or blow up
+    best rate     a default rate may be far too low, or blow up
     halfway       a schedule that follows the budget cannot be lengthened, and parallel runs need more samples
     nine tenths   the best value may lie on a noisy plateau, or at an accuracy of 1, which other seeds only touch
 
-The way of a metric that falls and stays positive is measured on a log scale. Otherwise a regression whose loss falls by
-a factor of 1000 would meet its target at 100 times its final loss.
+If the metric falls and stays positive, that distance is measured on a log scale. Otherwise a regression whose loss
+falls by a factor of 1000 would meet its target at 100 times its final loss.
 """
 
 import math
@@ -20,8 +20,8 @@ from harness.target import LOSS, Target
 from harness.tuning.learning_rate import COARSE, FURTHEST, SEEDS, point_of, rate_at
 from harness.tuning.trials import RATE, Result, Search, Trial
 
-WAY = 0.9  # the target lies at this fraction of the way from the initial value to the best one
-REACH = 3  # the coarse rates on each side of the first one, which span a factor of 64 in each direction
+FRACTION = 0.9  # the target lies at this fraction of the way from the initial value to the best one
+RATES_PER_SIDE = 3  # the coarse rates on each side of the first one, which span a factor of 64 in each direction
 
 
 @dataclass(frozen=True)
@@ -47,9 +47,9 @@ class Learning:
         (1.0, 0.91, -1.18)
         """
         if 0 < self.halfway < self.initial:
-            level = self.initial * (self.halfway / self.initial) ** WAY
+            level = self.initial * (self.halfway / self.initial) ** FRACTION
         else:
-            level = self.initial + WAY * (self.halfway - self.initial)
+            level = self.initial + FRACTION * (self.halfway - self.initial)
         margin = abs(level - self.halfway) or math.ulp(level)
         return round(level, -math.floor(math.log10(margin / 2)))
 
@@ -61,7 +61,7 @@ class Learning:
         """Return a sentence that says which target is taken, and where it comes from."""
         scale = ", on a log scale," if 0 < self.halfway < self.initial else ""
         return (
-            f"{self.format_override(target)} lies {WAY:.0%} of the way{scale} from the initial {target.metric} of "
+            f"{self.format_override(target)} lies {FRACTION:.0%} of the way{scale} from the initial {target.metric} of "
             f"{self.initial:.4g} to the {self.halfway:.4g} that one worker has after {self.epochs / 2:.3g} of "
             f"{self.epochs:.3g} epochs at its best rate, {self.rate:g}"
         )
@@ -82,7 +82,7 @@ def find_best_learning(case: Hashable, target: Target, rate: float, epochs: floa
     """
     start = COARSE * round(point_of(rate) / COARSE)  # runs with similar rates try the same ones
     results: dict[int, Result] = {}  # by the rate's point on the grid
-    points = list(range(start - REACH * COARSE, start + REACH * COARSE + 1, COARSE))
+    points = list(range(start - RATES_PER_SIDE * COARSE, start + RATES_PER_SIDE * COARSE + 1, COARSE))
     learnings: dict[int, Learning] = {}
     while points:
         trials = [Trial(case, ((RATE, rate_at(point)),), SEEDS[0], epochs) for point in points]

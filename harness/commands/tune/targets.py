@@ -63,7 +63,8 @@ def _identify_task(row: Row) -> tuple[str, str, bool]:
 
 def _complete_row(row: Row, learning: Learning) -> Row:
     """Return a row with a target, and with room to reach it, as if the user had typed both."""
-    limits = _enlarge_limits(row.setup)
+    is_budget_swept = any(override.startswith("budget.") for override in row.varied)  # it then names the row
+    limits = {} if is_budget_swept else _enlarge_limits(row.setup)
     overrides = [f"budget.{name}={value}" for name, value in limits.items()]
     settings = replace(row.setup.settings, budget=replace(row.setup.settings.budget, **limits))  # type: ignore[arg-type]
     setup = replace(row.setup, settings=settings, invocation=row.setup.invocation.add_overrides(overrides))
@@ -75,7 +76,7 @@ def _complete_row(row: Row, learning: Learning) -> Row:
 
 
 def _enlarge_limits(setup: Setup) -> dict[str, int]:
-    """Return larger limits for a budget that has set the target, by their names; {} if it may or must stay.
+    """Return the enlarged limits of a budget by their names; {} if it is long enough, or if a schedule depends on it.
 
     One worker reaches the target in less than half of the budget, and many workers need many times its samples.
     """

@@ -9,7 +9,7 @@ level is as good as what the better half's last row had halfway to its own. Othe
 much would just miss. The target is the easiest level of all conditions, so that each of them has a result.
 
 A row does not count if it cannot win, has too few evaluations, has hardly improved or has lost its level again. Neither
-does a trial: a row whose training has also run for longer, or a single run that is shorter than a sweep beside it.
+does a short try: a row whose training has also run for longer, or that has at most a third of two other rows' samples.
 If no row is left, the table is ranked by throughput.
 """
 
@@ -33,6 +33,7 @@ from harness.terminal.caveats import has_invalid_time
 LEVEL_AT = 0.75  # a row's level is read after this fraction of its samples
 LEAST_FALL = 0.01  # a metric has hardly improved if it has moved by no more than this fraction of its initial value
 FEWEST_EVALUATIONS = 4  # a curve needs this number of evaluations after that of the initial model
+MUCH_LONGER = 3  # a row does not count if two others have at least this multiple of its samples
 DIGITS = 4  # the target is rounded to the digits that are printed, so that `--target` can repeat it
 ALIKE = 0.01  # runs learn alike if their final losses differ by at most this fraction of the fall from the initial loss
 ROUNDING = 1e-6  # they also do if their final losses differ by at most this fraction, as float32's rounding may cause
@@ -73,7 +74,7 @@ def choose_target(runs: Sequence[Run]) -> list[Run]:
         return _leave_without_target(runs, "there are too few evaluations to choose one")
 
     design = Design(rows)
-    last = _find_easiest(_drop_trials(learners), design)
+    last = _find_easiest(_drop_short_rows(learners), design)
     target = _make_target(goal, last.level)
     reason = f"no target was set, so this is what {_name_row(last.row, design)} has after three quarters of its run"
     return [run.changed(summary=summarize_at(run, target), target_reason=reason) for run in runs]
@@ -138,23 +139,20 @@ def _find_learners(rows: Sequence[Cell], goal: Target) -> list[Learner]:
     return learners
 
 
-def _drop_trials(learners: Sequence[Learner]) -> list[Learner]:
-    """Return the rows that are no trials: no row of their training is longer, and for a single run, no job of a sweep.
+def _drop_short_rows(learners: Sequence[Learner]) -> list[Learner]:
+    """Drop each row whose training has also run for longer, or that is much shorter than two other rows.
 
-    Equal budgets may give different numbers of samples, as `budget.seconds` does on two networks. Neither is a trial.
+    Equal budgets may give different numbers of samples, as `budget.seconds` does on two networks. Both rows then stay.
     """
-    longest_by_training: dict[frozenset, Cell] = {}
-    longest_job = None
-    for learner in sorted(learners, key=lambda learner: _count_samples(learner.row)):  # the longest is entered last
-        longest_by_training[learner.training] = learner.row
-        if _is_of_sweep(learner.row):
-            longest_job = learner.row
+    by_length = sorted(learners, key=lambda learner: _count_samples(learner.row))
+    longest_by_training = {learner.training: learner.row for learner in by_length}  # the longest is entered last
+    second_longest = by_length[max(0, len(by_length) - 2)].row
     kept = []
     for learner in learners:
-        is_trial = _has_shorter_budget(learner.row, longest_by_training[learner.training])
-        if longest_job and not _is_of_sweep(learner.row):
-            is_trial |= _has_shorter_budget(learner.row, longest_job)
-        if not is_trial:
+        row = learner.row
+        is_repeated = _has_shorter_budget(row, longest_by_training[learner.training])
+        is_much_shorter = MUCH_LONGER * _count_samples(row) <= _count_samples(second_longest)
+        if not is_repeated and not (is_much_shorter and _has_shorter_budget(row, second_longest)):
             kept.append(learner)
     return kept
 
@@ -166,10 +164,6 @@ def _has_shorter_budget(row: Cell, other: Cell) -> bool:
 
 def _count_samples(row: Cell) -> float:
     return max(row.values("progress/sample"), default=0)
-
-
-def _is_of_sweep(row: Cell) -> bool:
-    return any(run.manifest.get("group") for run in row.runs)
 
 
 def _identify_training(run: Run) -> frozenset:

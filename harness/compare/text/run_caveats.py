@@ -24,7 +24,7 @@ def describe_run_caveats(lines: Sequence[Line]) -> Iterator[tuple[str, str]]:
     runs = [run for line in lines for run in line.cell.runs]
     leaves_rates_to_tuning = offers_tuning(runs)
     for group in groups.values():
-        first, caveat = group[0]
+        first, caveat = max(group, key=lambda pair: FAIR in pair[1].fix)  # an earlier release's job may lack a command
         affected = {id(line): line for line, _ in group}  # each line once, even if it has the caveat several times
         rows = _name_rows(list(affected.values()), lines, design)
         if caveat.traits.mark:  # the sign that the ranking puts beside the affected numbers

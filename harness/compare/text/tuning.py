@@ -1,4 +1,4 @@
-"""Words the advice to tune a sweep: one command for all its jobs, which replaces their advice on the learning rate.
+"""Gives the advice to tune a sweep: one command for all its jobs, which replaces their advice on the learning rate.
 
 One rate is too low for workers that average their steps, and may be too high for stale updates. So the jobs' own advice
 would contradict itself, and a changed rate would reach the baseline too.

@@ -37,6 +37,9 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
         run_overrides = [word for word in setup.invocation.arguments if is_override(word)]
         summary[TWIN] = find_changes([*run_overrides, *setup.invocation.slurm_overrides], twin_overrides)
     summary.update(advise_on_loading(setup, summary))
+    if setup.taken_from is not None and "target/advice" in summary:  # another budget would take another target
+        override = setup.taken_from.format_override(setup.settings.target)
+        summary["target/advice"] += f"; to keep this target, add {override}"
     if outcome.failure is None and setup.invocation.has_directory:
         store_caveats_(summary, [Caveat("unlogged", warn_about_early_calls(summary, setup.invocation.directory))])
     if references is not None and outcome.failure is None:

@@ -58,7 +58,7 @@ def list_target_notes(setup: Setup) -> list[str]:
     if setup.taken_from is None:
         return []
     reason = setup.taken_from.explain(setup.settings.target)
-    return [f"no target was set, so baseline=tuned takes one: {reason}; type it to keep it with another budget"]
+    return [f"no target was set, so baseline=tuned takes one: {reason}"]
 
 
 def count_budget_epochs(setup: Setup) -> float:

@@ -118,13 +118,12 @@ def test_a_short_trial_does_not_move_the_target(tmp_path, trial):
     assert "<= 0.5 " in read_table(tmp_path)[0]
 
 
-@pytest.mark.parametrize(("group", "level"), [(None, 0.5), ("another sweep", 0.8)])
-def test_a_short_run_under_another_condition_moves_the_target_only_if_it_is_of_a_sweep(tmp_path, group, level):
+@pytest.mark.parametrize(("epochs", "level"), [(1, 0.5), (3, 0.5), (5, 0.8)])
+def test_a_run_under_another_condition_moves_the_target_unless_it_is_much_shorter(tmp_path, epochs, level):
     for name, epoch_s, needs in (("ddp", 1.0, 2.5), ("diloco", 0.5, 7.5)):
-        Record(add(tmp_path, name, epoch_s, needs)).amend({"group": "sweep"})
-    config = {"budget": {"epochs": 1.0}, "hardware": {"network": {"latency_s": 0.0}}}
-    short = write_trained(tmp_path / "short", "gossip", curve(3, epochs=1), None, NO_TARGET, config, workers=8)
-    Record(short).amend({"group": group})
+        add(tmp_path, name, epoch_s, needs)
+    config = {"budget": {"epochs": float(epochs)}, "hardware": {"network": {"latency_s": 0.0}}}
+    write_trained(tmp_path / "short", "gossip", curve(3 * epochs, epochs=epochs), None, NO_TARGET, config, workers=8)
     assert read_level(tmp_path) == pytest.approx(level, abs=1e-3)  # the target is rounded up to four digits
 
 
@@ -346,3 +345,12 @@ def test_the_sequential_setting_that_learns_fastest_is_the_baseline(tmp_path):
     add(tmp_path, "ddp(learning_rate=0.1)", 1.0, 2.5, workers=2)
     (baseline,) = set(read_table(tmp_path)[2]["simulated_baseline"].dropna())
     assert "learning_rate=0.1" in baseline
+
+
+def test_runs_are_ranked_together_only_if_they_have_taken_or_been_given_the_same_target(tmp_path):
+    for name, level, typed in (("ddp", 0.5, 0.5), ("gossip", 0.5, None), ("diloco", 0.6, None)):
+        record = Record(write_trained(tmp_path / name, name, curve(2), target=Target(level)))
+        config = record.manifest()["config"]
+        record.amend({"config": config | {"target": config["target"] | {"loss": typed}}})
+    table = twinclock.compare(tmp_path).to_dataframe()
+    assert sorted(map(sorted, table.groupby("problem")["algorithm"].agg(list))) == [["ddp", "gossip"], ["diloco"]]
