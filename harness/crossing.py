@@ -23,8 +23,6 @@ from dataclasses import dataclass, replace
 from itertools import accumulate, pairwise
 from statistics import fmean
 
-import numpy as np
-
 DECIDING_GROWTH = 1.25
 ROUNDING = 1e-12  # the mean of equal values may differ from them by this fraction of the initial gap
 
@@ -81,6 +79,7 @@ def read_fit_at(samples: Sequence[float], values: Sequence[float], fraction: flo
     >>> read_fit_at([0, 10, 20, 30, 40], [9, 3, 5, 1, 0], 0.5)  # 3 and 5 form a block, whose centre is at 15
     3.0
     """
+    import numpy as np  # noqa: PLC0415 - --help need not wait for NumPy
     from scipy.optimize import isotonic_regression  # noqa: PLC0415 - workers and most commands need not wait for SciPy
 
     counts = list(accumulate(samples, max))
