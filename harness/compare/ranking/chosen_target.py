@@ -9,7 +9,7 @@ level is as good as what the better half's last row had halfway to its own. Othe
 much would just miss. The target is the easiest level of all conditions, so that each of them has a result.
 
 A row does not count if it cannot win, has too few evaluations, has hardly improved or has lost its level again. Neither
-does a short try: a row whose training has also run for longer, or that has at most a third of two other rows' samples.
+does a short try: a row whose training has also run for longer, or with at most a third of the median row's samples.
 If no row is left, the table is ranked by throughput.
 """
 
@@ -33,7 +33,7 @@ from harness.terminal.caveats import has_invalid_time
 LEVEL_AT = 0.75  # a row's level is read after this fraction of its samples
 LEAST_FALL = 0.01  # a metric has hardly improved if it has moved by no more than this fraction of its initial value
 FEWEST_EVALUATIONS = 4  # a curve needs this number of evaluations after that of the initial model
-MUCH_LONGER = 3  # a row does not count if two others have at least this multiple of its samples
+MUCH_LONGER = 3  # a row does not count if the median row has at least this multiple of its samples
 DIGITS = 4  # the target is rounded to the digits that are printed, so that `--target` can repeat it
 ALIKE = 0.01  # runs learn alike if their final losses differ by at most this fraction of the fall from the initial loss
 ROUNDING = 1e-6  # they also do if their final losses differ by at most this fraction, as float32's rounding may cause
@@ -140,19 +140,21 @@ def _find_learners(rows: Sequence[Cell], goal: Target) -> list[Learner]:
 
 
 def _drop_short_rows(learners: Sequence[Learner]) -> list[Learner]:
-    """Drop each row whose training has also run for longer, or that is much shorter than two other rows.
+    """Drop each row whose training has also run for longer, and then each that is much shorter than the median.
 
     Equal budgets may give different numbers of samples, as `budget.seconds` does on two networks. Both rows then stay.
     """
     by_length = sorted(learners, key=lambda learner: _count_samples(learner.row))
     longest_by_training = {learner.training: learner.row for learner in by_length}  # the longest is entered last
-    second_longest = by_length[max(0, len(by_length) - 2)].row
+    remaining = []
+    for learner in by_length:
+        if not _has_shorter_budget(learner.row, longest_by_training[learner.training]):
+            remaining.append(learner)
+    median_row = remaining[len(remaining) // 2].row  # of two in the middle, the longer one
     kept = []
-    for learner in learners:
-        row = learner.row
-        is_repeated = _has_shorter_budget(row, longest_by_training[learner.training])
-        is_much_shorter = MUCH_LONGER * _count_samples(row) <= _count_samples(second_longest)
-        if not is_repeated and not (is_much_shorter and _has_shorter_budget(row, second_longest)):
+    for learner in remaining:
+        is_much_shorter = MUCH_LONGER * _count_samples(learner.row) <= _count_samples(median_row)
+        if not (is_much_shorter and _has_shorter_budget(learner.row, median_row)):
             kept.append(learner)
     return kept
 

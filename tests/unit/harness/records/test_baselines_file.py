@@ -105,3 +105,10 @@ def test_a_weaker_sequential_row_does_not_stand_in_for_a_baseline_that_is_gone(
     shutil.rmtree(tmp_path / "baselines")
     table = twinclock.compare(tmp_path / "sweep", target=0.6).to_dataframe().set_index("algorithm")
     assert table["simulated_outcome"]["ddp"] == outcome
+
+
+def test_a_run_that_never_had_a_baseline_can_beat_a_sequential_row(tmp_path: Path) -> None:
+    write_trained(tmp_path / "ddp", "ddp", curve(2), config={"baseline": "none"})
+    write_trained(tmp_path / "sgd", "sgd", curve(8), config={"baseline": "none"}, workers=1)
+    table = twinclock.compare(tmp_path, target=0.6).to_dataframe().set_index("algorithm")
+    assert table["simulated_outcome"]["ddp"] == "won"

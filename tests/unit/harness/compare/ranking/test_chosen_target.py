@@ -354,3 +354,13 @@ def test_runs_are_ranked_together_only_if_they_have_taken_or_been_given_the_same
         record.amend({"config": config | {"target": config["target"] | {"loss": typed}}})
     table = twinclock.compare(tmp_path).to_dataframe()
     assert sorted(map(sorted, table.groupby("problem")["algorithm"].agg(list))) == [["ddp", "gossip"], ["diloco"]]
+
+
+def test_longer_runs_under_one_condition_leave_the_other_conditions_their_results(tmp_path):
+    for workers, needs in ((2, 1), (4, 2), (16, 30)):
+        for name, epoch_s in (("all_reduce", 3.0), ("local_sgd", 1.0)):
+            add(tmp_path, name, epoch_s, needs, workers=workers)
+    config = {"budget": {"epochs": 40.0}, "hardware": {"network": {"latency_s": 0.0}}}
+    for name in ("all_reduce", "local_sgd"):
+        write_trained(tmp_path / f"long {name}", name, curve(1, epochs=40), None, NO_TARGET, config, workers=2)
+    assert read_level(tmp_path) == pytest.approx(0.8, abs=1e-3)
