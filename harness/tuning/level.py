@@ -12,8 +12,10 @@ falls by a factor of 1000 would meet its target at 100 times its final loss.
 """
 
 import math
-from collections.abc import Hashable
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
+
+import numpy as np
 
 from harness.errors import UserError
 from harness.target import LOSS, Target
@@ -70,6 +72,20 @@ class Learning:
 def name_level(target: Target) -> str:
     """Return the field of a target that takes a level: `loss`, which a recipe can keep, or else `value`."""
     return "loss" if target.metric == LOSS else "value"
+
+
+def read_halfway(samples: Sequence[float], values: Sequence[float], rises: bool) -> float:
+    """Return the value of a curve's monotone fit at half of its samples.
+
+    `read_fit_at` joins the centres of the fit's flat stretches, and so would lie above a plateau that begins at once.
+
+    >>> read_halfway([0, 10, 20, 30, 40], [9.0, 4.0, 1.0, 3.0, 1.0], rises=False)
+    2.0
+    """
+    from scipy.optimize import isotonic_regression  # noqa: PLC0415 - most commands need not wait for SciPy
+
+    fit = isotonic_regression(values, increasing=rises)
+    return float(np.interp(samples[-1] / 2, samples, fit.x))
 
 
 def find_best_learning(case: Hashable, target: Target, rate: float, epochs: float) -> Search[Learning]:

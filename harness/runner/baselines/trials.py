@@ -6,7 +6,6 @@ from dataclasses import replace
 from rich.console import Console
 
 from harness.budget import USUAL_EPOCHS, USUAL_OBSERVATIONS, Budget
-from harness.crossing import read_fit_at
 from harness.environment.hidden import scrubbed
 from harness.errors import TwinclockError, UserError, require
 from harness.records.outcome import Outcome
@@ -16,6 +15,7 @@ from harness.runner.identity import describe_run
 from harness.runner.setup import Setup
 from harness.target import GIVEN_UP, Target
 from harness.terminal.progress import Progress
+from harness.tuning.level import read_halfway
 from harness.tuning.settings import Tuned
 from harness.tuning.trials import Result
 
@@ -117,9 +117,7 @@ def _score_learning(outcome: Outcome, target: Target) -> Result:
     if GIVEN_UP in outcome.summary or not values or not all(map(math.isfinite, values)):
         return Result()
     samples = [row["progress/sample"] for row in curve]
-    sign = -1 if target.rises else 1  # the fit takes a falling curve
-    halfway = sign * read_fit_at(samples, [sign * value for value in values], 0.5)
-    return Result(initial=values[0], halfway=halfway)
+    return Result(initial=values[0], halfway=read_halfway(samples, values, target.rises))
 
 
 def why_missed(found: Tuned, setup: Setup) -> str:

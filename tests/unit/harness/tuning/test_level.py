@@ -6,7 +6,7 @@ import pytest
 
 from harness.errors import UserError
 from harness.target import Target
-from harness.tuning.level import Learning, find_best_learning
+from harness.tuning.level import Learning, find_best_learning, read_halfway
 from harness.tuning.trials import RATE, Result, driven
 
 FALLING = Target(None)
@@ -52,6 +52,10 @@ def test_the_target_stays_a_little_easier_than_the_best_value_when_it_is_rounded
 
 def test_the_target_of_a_regression_lies_near_its_final_loss():
     assert Learning(1.0, 10.0, 1000.0, 1.0).level == 2.0
+
+
+def test_one_lucky_evaluation_does_not_set_the_value():
+    assert read_halfway([0, 1, 2, 3, 4], [9.0, 2.0, 0.5, 2.0, 2.0], rises=False) == 1.5
 
 
 @pytest.mark.parametrize(

@@ -56,7 +56,7 @@ def test_a_sweep_on_both_clocks(home: Path) -> None:
         summary = Record(file.parent).summary()
         by_role = read_baselines(file)["runs"]
         baseline = by_role["best" if "speedup/own_baseline_id" in summary else "baseline"]
-        assert baseline.rows[-1]["time/run_s"] == pytest.approx(summary["speedup/baseline_s"], rel=0.01)
+        assert baseline.summary["time/run_s"] == pytest.approx(summary["speedup/baseline_s"])
     check_copy(home, home / "runs/study")
 
 
