@@ -17,6 +17,7 @@ from tests.combinations.runs import Run, run_in_this_process
 
 OF_THE_HOST = ("run/id", "run/group", "time/wall_s", "sim/events_per_s", "sim/slowdown")  # no two runs agree on these
 OF_THE_COMMAND = ("manifest.json", "log.txt", "dependencies.json.gz")
+OF_THE_COMMAND += ("baselines.json",)  # it says whether the command has trained or reused each baseline
 
 
 class SharedTape:
