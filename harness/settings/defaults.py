@@ -75,7 +75,7 @@ class Defaults:
         """Return whether the command line names a setting, or one of the settings inside it."""
         return any(f"{typed}.".startswith(f"{key}.") for typed in self._typed)
 
-    def is_kept(self, key: str) -> bool:
+    def is_also_chosen(self, key: str) -> bool:
         """Return whether a setting is one of `also_chosen`, as the learning rate of a tuning is."""
         return key in self._kept
 

@@ -110,12 +110,21 @@ def _gives_way_to_hint(defaults: Defaults) -> bool:
 
 def _needs_batch_rate(defaults: Defaults, setup: Setup, recipe: Recipe | None) -> bool:
     """Return whether the algorithm's file asks for the rate of per-sample SGD, and the run takes other steps."""
-    # Earlier releases required a recipe. Their sweeps keep their rate, and a tuning keeps the start of its search,
-    # since it finds its finished trials only by repeating that search.
-    if recipe is None and (defaults.sweep_predates(BATCH_RATE_MARK) or defaults.is_kept(RATE)):
+    if recipe is None and _keeps_sample_rate(defaults):
         return False
     is_per_sample_sgd = setup.algorithm.batch_size == 1 and (recipe is None or recipe.optimizer == "sgd")
     return setup.algorithm.takes == "rows" and not is_per_sample_sgd and written(defaults.config, RATE) == SAMPLE_RATE
+
+
+def _keeps_sample_rate(defaults: Defaults) -> bool:
+    """Return whether a run without a recipe trains at `problem.learning_rate`, whatever its batch size is.
+
+    It does if that is the only rate that the user has typed. So do the sweeps of releases up to 0.16. A tuning starts
+    its search there, since a resume finds the finished trials only by repeating that search.
+    """
+    if defaults.is_typed("problem.learning_rate") and not defaults.is_typed("problem.minibatch_learning_rate"):
+        return True
+    return defaults.sweep_predates(BATCH_RATE_MARK) or defaults.is_also_chosen(RATE)
 
 
 def _has_unsuited_number(defaults: Defaults, setup: Setup, has_recipes_optimizer: bool) -> bool:

@@ -103,6 +103,12 @@ def test_without_a_recipe_only_single_samples_get_the_rate_of_single_samples(alg
     assert run.algorithm.learning_rate == rate
 
 
+def test_batches_keep_the_only_rate_that_the_user_has_typed():
+    settings = [setting for setting in USERS_RATES if "minibatch_learning_rate" not in setting]
+    run = unchecked(*settings, "algorithm=hogwild", "algorithm.batch_size=8")
+    assert run.algorithm.learning_rate == 0.03
+
+
 def test_a_tuning_begins_its_search_where_those_of_earlier_releases_began():
     (row,), _ = rows_of([*USERS_RATES, "algorithm=hogwild", "algorithm.batch_size=8", "target.loss=0.5"], [], None)
     assert row.setup.algorithm.learning_rate == 0.03
