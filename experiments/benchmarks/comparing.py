@@ -1,12 +1,18 @@
 """Measures how long a comparison of 100 runs with 500 rows each takes, in host seconds of whole commands (medians).
 
     python -m experiments.benchmarks.comparing
+    python -m experiments.benchmarks.comparing --against ../earlier
 
 One small run is carried out, and copied under other names: 5 algorithms x 2 clocks x 10 seeds. `grid_report_s` is
 for 400 rows with 20 evaluations each: 5 algorithms x 5 numbers of workers x 4 bandwidths x 4 learning rates.
+
+With `--against`, the line has this checkout's time over that of another one, for 300 runs that have a baseline. The two
+take turns, and read the same files.
 """
 
+import argparse
 import json
+import shutil
 import statistics
 import subprocess
 import sys
@@ -21,6 +27,7 @@ ROOT = Path(__file__).parents[2]
 REPEATS = 7
 SEEDS = 10
 ROWS = 500
+RUNS_WITH_BASELINES = 300
 ALGORITHMS = ("all_reduce", "ddp", "local_sgd", "gossip", "hogwild")
 CLOCKS = {"real": ("real", "wall", "cpu"), "sim": ("simulated", "virtual", "sim_cpu")}  # kind, clock and hardware
 
@@ -76,29 +83,68 @@ def copy_grid(run: dict[str, Any], folder: Path) -> None:
         (directory / "history.jsonl").write_text("\n".join(rows) + "\n")
 
 
+def copy_with_baselines(folder: Path) -> Path:
+    """Do one run with its baseline in `folder`, and return a folder of copies with other seeds and networks."""
+    settings = ["experiment=smallest", "algorithm=all_reduce", "hardware=sim_ethernet", "tracking=files"]
+    time_command(ROOT, "run.py", *settings, f"runs_dir={folder}", f"hydra.run.dir={folder / 'original'}")
+    for index in range(RUNS_WITH_BASELINES):
+        directory = shutil.copytree(folder / "original", folder / "copies" / str(index))
+        manifest = json.loads((directory / "manifest.json").read_text())
+        manifest |= {"id": f"a{index:09d}", "seed": index % SEEDS}
+        manifest["config"]["hardware"]["network"]["latency_s"] = 1e-4 * (1 + index // SEEDS)
+        summary = json.loads((directory / "summary.json").read_text()) | {"run/id": manifest["id"]}
+        (directory / "manifest.json").write_text(json.dumps(manifest, indent=2))
+        (directory / "summary.json").write_text(json.dumps(summary, indent=2))
+    return folder / "copies"
+
+
+def time_command(checkout: Path, *arguments: str) -> float:
+    """Return the host seconds of Python with these arguments, in the folder of a checkout."""
+    begin_s = time.perf_counter()
+    subprocess.run([sys.executable, *arguments], cwd=checkout, check=True, capture_output=True)
+    return time.perf_counter() - begin_s
+
+
 def seconds(*arguments: str, repeats: int = REPEATS) -> float:
     """Return the host seconds of Python with these arguments, the median after a run that fills caches."""
-    times = []
-    for _ in range(repeats + 1):
-        begin_s = time.perf_counter()
-        subprocess.run([sys.executable, *arguments], cwd=ROOT, check=True, capture_output=True)
-        times.append(time.perf_counter() - begin_s)
+    times = [time_command(ROOT, *arguments) for _ in range(repeats + 1)]
     return statistics.median(times[1:])
+
+
+def time_comparisons(folder: Path) -> dict[str, float]:
+    """Return the seconds of a table, of its report, and of the report of a grid."""
+    runs = folder / "copies"
+    run = template(folder / "runs")
+    copy(run, runs)
+    copy_grid(run, folder / "grid")
+    table = "-m", "harness.compare", str(runs)
+    times_s = {"python_s": seconds("-c", ""), "table_s": seconds(*table)}
+    times_s["report_s"] = seconds(*table, "--html", str(folder / "report.html"))
+    grid = "-m", "harness.compare", str(folder / "grid"), "--html", str(folder / "grid.html")
+    times_s["grid_report_s"] = seconds(*grid, repeats=3)
+    return times_s
+
+
+def compare_checkouts(folder: Path, other: Path) -> dict[str, float]:
+    """Return this checkout's time over the other's, for a table at the runs' own target and at a new one."""
+    table = ["-m", "harness.compare", str(copy_with_baselines(folder))]
+    medians = {}
+    for name, options in {"table": [], "new_target": ["--target", "2.2"]}.items():
+        ratios = []
+        for _ in range(REPEATS + 1):
+            ratios.append(time_command(ROOT, *table, *options) / time_command(other, *table, *options))
+        medians[f"{name}_over_other"] = statistics.median(ratios[1:])  # the first pair fills caches
+    return medians
 
 
 def main() -> None:
     """Print one JSON line."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--against", type=Path, metavar="CHECKOUT", help="the folder of another version")
+    other = parser.parse_args().against
     with tempfile.TemporaryDirectory() as folder:
-        runs = Path(folder) / "copies"
-        run = template(Path(folder) / "runs")
-        copy(run, runs)
-        copy_grid(run, Path(folder) / "grid")
-        table = "-m", "harness.compare", str(runs)
-        times_s = {"python_s": seconds("-c", ""), "table_s": seconds(*table)}
-        times_s["report_s"] = seconds(*table, "--html", str(Path(folder) / "report.html"))
-        grid = "-m", "harness.compare", str(Path(folder) / "grid"), "--html", str(Path(folder) / "grid.html")
-        times_s["grid_report_s"] = seconds(*grid, repeats=3)
-    print(json.dumps({"benchmark": "comparing", **{name: round(value, 3) for name, value in times_s.items()}}))
+        figures = compare_checkouts(Path(folder), other) if other else time_comparisons(Path(folder))
+    print(json.dumps({"benchmark": "comparing", **{name: round(value, 3) for name, value in figures.items()}}))
 
 
 if __name__ == "__main__":
