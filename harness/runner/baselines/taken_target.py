@@ -17,7 +17,7 @@ from harness.runner.baselines.setups import make_matching_baseline
 from harness.runner.baselines.size import why_no_room
 from harness.runner.baselines.training import measure_baseline
 from harness.runner.baselines.trials import use_whole_budget, why_not_tunable
-from harness.runner.baselines.tuned import make_baseline_with, make_origin, search_in_turn
+from harness.runner.baselines.tuned import make_baseline_with, make_origin, run_baseline_search
 from harness.runner.identity import identify_problem
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
@@ -81,7 +81,7 @@ def _find_learning(setup: Setup, progress: Progress) -> Learning:
         record = _find_record(index, keys, origin)
         if record is None:
             search = find_best_learning("", target, make_matching_baseline(setup).algorithm.learning_rate, epochs)
-            learning = search_in_turn(search, setup, progress, "taking a target from sequential training")
+            learning = run_baseline_search(search, setup, progress, "taking a target from sequential training")
             if not setup.tracking.writes_files:
                 return learning
             best = use_whole_budget(make_baseline_with(setup, ((RATE, learning.rate),)), SEEDS[0], epochs)

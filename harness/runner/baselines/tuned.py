@@ -84,7 +84,7 @@ def find_tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Se
         settings = ((BATCH, config["algorithm"]["batch_size"]), (RATE, config["algorithm"]["learning_rate"]))
         return make_final_baseline(setup, settings, setup.settings.seed, config["stop_epochs"])
     search = tuned(pose_baseline_question(setup, case="", cheap_case=""))  # the trials need no key for their one case
-    tuning = search_in_turn(search, setup, progress, "tuning the baseline first")
+    tuning = run_baseline_search(search, setup, progress, "tuning the baseline first")
     if tuning.time_s == math.inf:
         raise UserError(f"baseline=tuned has no result: {why_missed(tuning, setup)}")
     baseline = make_final_baseline(setup, tuning.settings, setup.settings.seed, RESERVE * tuning.best.epochs)
@@ -127,7 +127,7 @@ def _enlarge_budget(setup: Setup) -> Setup:
     return replace(setup, settings=replace(setup.settings, budget=Budget(epochs, setup.settings.budget.observations)))
 
 
-def search_in_turn(search: Search[_Found], setup: Setup, progress: Progress, label: str) -> _Found:
+def run_baseline_search(search: Search[_Found], setup: Setup, progress: Progress, label: str) -> _Found:
     """Run the trials of a search on a run's sequential baseline, one after the other, and return what it has found."""
     with progress.phase(label, None, of="trials", rate="") as update:
         done = 0

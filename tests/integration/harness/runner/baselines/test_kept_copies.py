@@ -32,6 +32,7 @@ def check_copy(home: Path, study: Path) -> None:
         assert_frame_equal(twinclock.compare(copy, target=target).to_dataframe(), table, check_exact=True)
 
 
+@pytest.mark.slow
 def test_a_single_run(home: Path) -> None:
     assert command(*SMALL, *SIMULATED, *SINGLE, cwd=home).returncode == 0
     assert read_baselines(home / "runs/study/baselines.json")["runs"].keys() == {"baseline", "alone"}
