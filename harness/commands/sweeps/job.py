@@ -24,6 +24,7 @@ from harness.environment.claims import are_claims_shared, share_claims_in
 from harness.environment.hidden import scrubbed
 from harness.environment.user_signals import as_sigterm
 from harness.records.metrics import Summary
+from harness.records.time_scale import find_median_factor
 from harness.runner.run import run_config
 from harness.settings.from_environment import unless_read
 from harness.settings.invocation import RUN_PART, Invocation
@@ -138,6 +139,8 @@ def _describe_result(summary: Summary, key: str) -> str:
 
     >>> _describe_result({"target/reached": True, "target/time_s": 0.0123, "time/clock": "virtual"}, "target/time_s")
     'target after 12.3 virtual ms'
+    >>> _describe_result({"target/reached": True, "target/time_s": 0.9, "time/timings_s": [9, 6, 5]}, "target/time_s")
+    'target after 600 ms'
     >>> _describe_result({"target/reached": False, "target/value": 0.4, "train/loss": 0.98}, "target/time_s")
     'train/loss 0.98, target 0.4 missed'
     >>> _describe_result({"target/value": 0.9, "target/metric": "eval/accuracy", "eval/accuracy": 0.8}, "target/time_s")
@@ -150,7 +153,8 @@ def _describe_result(summary: Summary, key: str) -> str:
     if summary.get(BLEW_UP):
         return f"blew up, to train/loss {summary['train/loss']:.4g}"
     if summary.get("target/reached") and not summary.get("target/lost"):
-        return f"target after {'about ' if is_rough(summary) else ''}{seconds(summary['target/time_s'], summary)}"
+        time_s = summary["target/time_s"] * find_median_factor(summary)  # the time that the job's row has
+        return f"target after {'about ' if is_rough(summary) else ''}{seconds(time_s, summary)}"
     if (metric := Target.of(summary).metric) in summary:
         verdict = "not held" if summary.get("target/lost") else "missed"
         missed = f", target {summary['target/value']:.4g} {verdict}" if "target/value" in summary else ""
