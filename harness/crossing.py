@@ -36,14 +36,12 @@ class Crossing:
         samples: the sample count at that position.
         noise_samples: by how many samples the curve's noise may have moved it; 0 if the curve is monotone.
         is_decided: whether the curve is long enough that further evaluations would not move the crossing.
-        deviation: the standard deviation of the evaluations around the fit, in the unit of the gaps.
     """
 
     position: float
     samples: float
     noise_samples: float = 0.0
     is_decided: bool = False
-    deviation: float = 0.0
 
 
 def find_crossing(samples: Sequence[float], gaps: Sequence[float]) -> Crossing | None:
@@ -116,14 +114,11 @@ def _find_crossing_of_fit(samples: Sequence[float], gaps: Sequence[float]) -> Cr
     following = bisect_left(samples, crossing_samples, first_met, latest)
     spacing = samples[following] - samples[following - 1]
     position = following - (samples[following] - crossing_samples) / spacing if spacing else following
-    noise_samples, deviation = _measure_noise(samples, gaps, fitted, middle)
-    return Crossing(position, crossing_samples, noise_samples, deviation=deviation)
+    return Crossing(position, crossing_samples, _measure_noise(samples, gaps, fitted, middle))
 
 
-def _measure_noise(
-    samples: Sequence[float], gaps: Sequence[float], fitted: Sequence[float], reached: int
-) -> tuple[float, float]:
-    """Return `noise_samples`, over which the fit falls by one standard deviation of the evaluations, and `deviation`.
+def _measure_noise(samples: Sequence[float], gaps: Sequence[float], fitted: Sequence[float], reached: int) -> float:
+    """Return the number of samples over which the fit falls by one standard deviation of the evaluations.
 
     Args:
         reached: the index at which the fit meets the target. The curve before half of that sample count is ignored.
@@ -131,7 +126,7 @@ def _measure_noise(
     first = max(0, bisect_left(samples, samples[reached] / 2) - 1)
     distance = math.dist(gaps[first:], fitted[first:])
     if distance <= ROUNDING * gaps[0]:
-        return 0.0, 0.0
+        return 0.0
     freedom = max(1, len(fitted[first:]) - len(set(fitted[first:])))  # degrees of freedom: evaluations minus blocks
     deviation = distance / math.sqrt(freedom)
-    return deviation * (samples[-1] - samples[first]) / (fitted[first] - fitted[-1]), deviation
+    return deviation * (samples[-1] - samples[first]) / (fitted[first] - fitted[-1])

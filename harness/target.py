@@ -9,7 +9,7 @@ No crossing counts if the run collapses later: it blows up, or ends half of the 
 import math
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from statistics import median_low
 from typing import Any, Literal, TypeVar
 
@@ -21,8 +21,6 @@ LOSS = "train/loss"
 EXCHANGE = "time/exchange_s"  # a row has this key if its model is an average that the workers would still have to form
 ROUGH = 0.2  # a crossing is rough if the evaluations around it are further apart than this fraction of its samples
 NOISY = 0.35  # a target lies in the noise if noise may have moved its crossing by this fraction of the samples
-CLEAR = 0.1  # for such a target a *clearer* one is proposed, whose crossing has at most this much noise
-CLEAR_DEVIATIONS = 4  # that one is easier by at least this many standard deviations, to be clear with other seeds too
 COLLAPSED = 0.5  # a run has collapsed if most of its last evaluations miss the target by this part of the initial gap
 BLOWN_UP = 0.25  # a run has blown up if its last training loss exceeds the initial one by this fraction of it
 BLEW_UP = "run/blew_up"  # this and the following are keys of a run's summary; see docs/reference/metrics.md
@@ -30,7 +28,7 @@ GIVEN_UP = "run/given_up"
 STOPPED = "run/stopped"
 DECIDED = "target/decided"
 NOISE = "target/noise_frac"
-CLEARER = "target/clearer_value"
+CLEARER = "target/clearer_value"  # releases up to 0.17 proposed another target here, and in `BASELINE_CLEARER`
 BASELINE_NOISE = "speedup/baseline_noise_frac"
 BASELINE_CLEARER = "speedup/baseline_clearer_value"
 EARLIER_RULE = "target/earlier_rule"  # true if the time to the target comes from the rule of an earlier release
@@ -137,10 +135,7 @@ class Target(Component):
         if crossing is None or (crossing.position > 0 and self.has_collapsed(in_order(rows, probes))):
             has_touched = any(self.gap(row) <= 0 for row in curve)
             return goal | {"target/reached": False} | ({"target/lost": True} if has_touched else {})
-        entries: dict[str, Any] = goal | {"target/reached": True}
-        entries |= self._interpolate(curve, crossing, bool(probes))
-        clearer = self._find_clearer_level(curve, crossing) if entries.get(NOISE, 0.0) >= NOISY else None
-        return entries if clearer is None else entries | {CLEARER: clearer}
+        return goal | {"target/reached": True} | self._interpolate(curve, crossing, bool(probes))
 
     def is_confirmed(self, initial: _Row, probes: Sequence[_Row]) -> bool:
         """Return whether the probes so far have decided the crossing, so that later ones cannot move it."""
@@ -181,21 +176,6 @@ class Target(Component):
             entries["target/uncertainty_frac"] = spacing / at["progress/sample"] + entries[NOISE]
             entries["target/samples_per_s"] = at["progress/sample"] / time_s
         return entries
-
-    def _find_clearer_level(self, curve: Sequence[_Row], crossing: Crossing) -> float | None:
-        """Return the nearest easier level that is a round number and has a clear crossing; None if there is none."""
-        assert self.level is not None
-        distance = CLEAR_DEVIATIONS * crossing.deviation
-        while 0 < distance < self.gap(curve[0]):
-            # Make the level easier by `distance`, and round it further that way, at the first digit of `distance`.
-            decimals = -math.floor(math.log10(distance))
-            units = (self.level - distance if self.rises else self.level + distance) * 10**decimals
-            level = round((math.floor(units) if self.rises else math.ceil(units)) / 10**decimals, decimals)
-            easier = replace(self, value=level)._find_crossing(curve)
-            if easier and easier.position > 1 and easier.noise_samples <= CLEAR * easier.samples:
-                return level
-            distance *= 1.5
-        return None
 
     def _join(self, rows: Sequence[_Row], probes: Sequence[_Row]) -> list[_Row]:
         """Return the initial model, the probes, and the rows after them, with one evaluation per sample count."""

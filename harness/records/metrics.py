@@ -21,7 +21,7 @@ from harness.errors import require
 from harness.records.noise import Noise, estimate_curve_margin, estimate_margin
 from harness.records.time_scale import RECORD_AGE, find_median_factor, get_factor, scale_times
 from harness.records.time_scale import TIMING_FACTOR as TIMING_FACTOR
-from harness.target import BASELINE_CLEARER, BASELINE_NOISE, CLEARER, KEYS, NOISE, NOISY, Target
+from harness.target import BASELINE_NOISE, KEYS, NOISE, NOISY, Target
 
 if TYPE_CHECKING:
     from hardware.base import Execution, WorkerReport
@@ -223,8 +223,6 @@ def compare_at_target(summary: Mapping[str, Any], baseline: Mapping[str, Any]) -
         entries |= _estimate_intervals(entries, summary, baseline)
         if baseline.get(NOISE, 0.0) >= NOISY:  # the target lies in the noise of the baseline's curve
             entries[BASELINE_NOISE] = baseline[NOISE]
-        if CLEARER in baseline:  # an easier target, which the baseline crosses with less noise
-            entries[BASELINE_CLEARER] = baseline[CLEARER]
     return entries
 
 

@@ -1,6 +1,4 @@
-"""A target in the noise of a curve gets a caveat, which names a target that is crossed clearly."""
-
-import re
+"""A target in the noise of a curve gets a caveat."""
 
 import numpy as np
 import pytest
@@ -8,7 +6,7 @@ from trained_runs import curve, write_baseline, write_trained
 
 import twinclock
 from harness.budget import space_geometrically
-from harness.target import CLEAR, NOISE, NOISY, Target
+from harness.target import NOISE, NOISY, Target
 from harness.terminal.caveats import list_caveats
 
 IN_NOISE = 0.33
@@ -25,22 +23,17 @@ def draw_rows(seed, deviation=0.004):
     return rows
 
 
-def find_named_target(text):
-    return float(re.search(r"set target\.value=([\d.]+),", text)[1])
-
-
 @pytest.mark.parametrize(
     "target", [Target(IN_NOISE), Target(None, "eval/accuracy", 1 - IN_NOISE)], ids=["loss", "rising"]
 )
-def test_the_named_target_is_crossed_clearly_and_other_seeds_need_no_caveat(target):
+def test_a_noisy_crossing_gets_a_caveat_that_proposes_no_number(target):
     curves = [draw_rows(seed) for seed in range(10)]
     noisy = [rows for rows in curves if target.summary(rows).get(NOISE, 0) >= NOISY]
     assert noisy
     for rows in noisy:
         (caveat,) = list_caveats(target.summary(rows))
-        clearer = Target(None, target.metric, find_named_target(caveat.text))
-        assert clearer.summary(rows)[NOISE] <= CLEAR
-        assert not any(list_caveats(clearer.summary(other)) for other in curves)
+        assert caveat.fix == "set an easier target.value"
+        assert "target/clearer_value" not in target.summary(rows)
 
 
 def test_a_clear_crossing_has_no_caveat():
@@ -53,6 +46,6 @@ def test_a_noisy_baseline_gives_a_smooth_run_the_caveat_until_the_target_is_chan
     rows = max(map(draw_rows, range(5)), key=lambda rows: target.summary(rows).get(NOISE, 0))
     baseline = write_baseline(tmp_path, "sgd", rows, target=target)
     run = write_trained(tmp_path / "run", "ddp", curve(2), baseline, target)
-    named = find_named_target(str(twinclock.load(run)))
-    assert find_named_target(str(twinclock.compare(tmp_path))) == named
-    assert "lies in the noise" not in str(twinclock.compare(tmp_path, target=named))
+    assert "lies in the noise" in str(twinclock.load(run))
+    assert "lies in the noise" in str(twinclock.compare(tmp_path))
+    assert "lies in the noise" not in str(twinclock.compare(tmp_path, target=0.45))
