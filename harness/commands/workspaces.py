@@ -59,7 +59,12 @@ def dashboard(paths: Sequence[str]) -> Iterator[str]:
     is_online = WandB.of_run({}).mode == "online"
     for tracked in projects:
         yield from _note_unused_variables(tracked)
-        yield from _upload(tracked, paths) if is_online else _keep_offline(tracked, paths)
+        if is_online:
+            yield from _upload(tracked, paths)
+        else:
+            file = _save_workspace(tracked, paths)
+            yield f"dashboard   {shown(file)}, a W&B workspace of {counted(len(tracked), 'run')}"
+            yield from _offer_commands(tracked, paths)
 
 
 def has_tracked_runs(paths: Sequence[str]) -> bool:
@@ -144,7 +149,8 @@ def _upload_or_keep(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterato
             return
         except UserError as error:
             yield scrubbed(f"note: {error}")
-    yield from _keep_offline(tracked, paths)
+    _save_workspace(tracked, paths)
+    yield from _offer_commands(tracked, paths)
 
 
 def _upload(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
@@ -179,8 +185,8 @@ def _upload(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
     yield f"dashboard   {url}"
 
 
-def _keep_offline(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
-    """Write the workspace to a file instead of uploading it; yield lines to print."""
+def _save_workspace(tracked: Sequence[Tracked], paths: Sequence[str]) -> Path:
+    """Write the workspace to a file instead of uploading it, and return that file."""
     settings = tracked[0].settings.direct_upload()
     workspace = _make_workspace(tracked, paths, settings.entity or "", _write_report(tracked), {})
     file = Path(settings.directory, "wandb", f"dashboard-{digest(sorted(job.id for job in tracked))}.json")
@@ -190,7 +196,11 @@ def _keep_offline(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[
         replace_text(file, workspace._to_model().model_dump_json(by_alias=True, exclude_none=True, indent=2))
     except OSError as error:
         raise UserError(unwritable(file, error)) from error
-    yield f"dashboard   {shown(file)}, a W&B workspace of {counted(len(tracked), 'run')}"
+    return file
+
+
+def _offer_commands(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
+    """Yield the commands that show offline runs in the terminal, and that upload them."""
     yield from _offer_leet(tracked, paths)
     yield f"to upload   WANDB_MODE=online {typed('dashboard')} {shlex.join(paths)}"
 

@@ -3,7 +3,9 @@
 from trained_runs import curve, write_baseline, write_trained
 
 import twinclock
+from harness.commands.sweeps.ending import end_runs
 from harness.records.record import Record
+from harness.terminal.console import Terminal
 
 EXACT = {"target__uncertainty_frac": 0.0}  # the planted crossings lie on rows
 
@@ -55,3 +57,8 @@ class Study:
         for line in figure.data:
             lines.setdefault(line.name, dict(zip(line.x, line.y, strict=True)))
         return figure.layout.title.text, lines
+
+
+def print_ending(*folders):
+    """Print how a sweep of the runs in some folders ends."""
+    end_runs([str(folder) for folder in folders], Terminal())

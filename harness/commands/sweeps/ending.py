@@ -15,11 +15,14 @@ from harness.commands.sweeps.resume import how_to_continue
 from harness.commands.sweeps.slurm_journal import SUPPORT, ask_about_sweep, read_jobs, settle_sweep
 from harness.commands.sweeps.tape_folder import delete_tape_folders
 from harness.commands.workspaces import end_with_workspace
+from harness.compare.ranking.rows import tables
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
 from harness.compare.reading.unsubmitted import count_unsubmitted
-from harness.compare.text.brief import show_briefly
+from harness.compare.text.brief import count_further_doubts, show_conclusion, show_ranking
+from harness.compare.text.caveats import list_doubts
 from harness.compare.text.sentences import counted
+from harness.compare.text.table import show_omissions
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError
 from harness.records.time_scale import AWAITS_BASELINE
@@ -93,11 +96,18 @@ def end_runs(paths: Sequence[str], console: Terminal, is_sweep: bool = False) ->
     if not runs:
         return
     reported |= {folder.directory.resolve() for folder in skipped if count_unsubmitted(folder.directory)}
-    show_briefly(runs, [folder for folder in skipped if folder.directory.resolve() not in reported], console)
+    show_omissions(runs, [folder for folder in skipped if folder.directory.resolve() not in reported], console)
     for sentence in rebase(runs, announces=not is_sweep):
         console.say(sentence)
+    ranked = tables(runs)
+    for table in ranked:
+        show_ranking(table, console)
+    doubts = list_doubts(ranked)
+    show_conclusion(ranked, doubts, console)
     details = f"{typed('compare')} {shlex.join(shown(Path(path)) for path in paths)}"
-    console.say(f"details     {'print the result of twinclock.sweep' if is_python_caller() else details}")
+    if is_python_caller():
+        details = "print the result of twinclock.sweep"
+    console.say(f"details     {count_further_doubts(doubts)}{details}")
     folder = Path(paths[0])
     # Any other folder may have a file of that name that is the user's, or a tuning's.
     if is_sweep or (len(paths) == 1 and (folder / journal.FILE).exists()):

@@ -10,7 +10,6 @@ from pathlib import Path
 from harness.commands.sweeps.journal import Ended
 from harness.compare.reading.run import Run
 from harness.compare.text.sentences import blank_details
-from harness.compare.text.tuning import drop_advice_on_rate, offers_tuning
 from harness.settings.defaults import is_routine
 from harness.terminal.console import Terminal
 
@@ -31,32 +30,23 @@ def _get_printed_errors(directory: Path) -> dict[str, int]:
 
 
 def list_notes(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -> Iterator[str]:
-    """Yield a line for each note and each advice that finished jobs have printed to their logs.
+    """Yield a line for each note that finished jobs have printed to their logs.
 
     Those that differ only in their numbers and commands count as one, and the first job's text is shown.
     """
     by_folder = {run.directory.resolve(): run for run in runs}
     finished = [job for job in jobs if job.status == "finished"]
     finished.sort(key=lambda job: job.number)
-    groups: dict[tuple[str, str], dict[Ended, str]] = {}  # ("note" or "advice", text without numbers) -> {job: text}
-    leaves_rates_to_tuning = offers_tuning(runs)
+    groups: dict[str, dict[Ended, str]] = {}  # a note without its numbers -> {job: note}
     for job in finished:
         run = by_folder.get((directory / job.folder).resolve())
-        for label, text in _read_notes(run, leaves_rates_to_tuning) if run else ():
-            groups.setdefault((label, blank_details(text)), {}).setdefault(job, text)
-    for (label, _), texts in groups.items():
+        for note in run.manifest.get("notices", ()) if run else ():
+            if not is_routine(note):
+                groups.setdefault(blank_details(note), {}).setdefault(job, note)
+    for texts in groups.values():
         first, text = next(iter(texts.items()))
         example = f", quoted from job {first.number}" if len(set(texts.values())) > 1 else ""
-        yield f"{label} for {name_jobs(list(texts), finished)}{example}: {text}"
-
-
-def _read_notes(run: Run, leaves_rates_to_tuning: bool) -> Iterator[tuple[str, str]]:
-    for note in run.manifest.get("notices", ()):
-        if not is_routine(note):
-            yield "note", note
-    advice = run.summary.get("target/advice")
-    if advice:
-        yield "advice", drop_advice_on_rate(advice) if leaves_rates_to_tuning else advice
+        yield f"note for {name_jobs(list(texts), finished)}{example}: {text}"
 
 
 def name_jobs(jobs: Sequence[Ended], finished: Sequence[Ended]) -> str:

@@ -12,17 +12,18 @@ from typing import Any
 
 from harness.commands.slurm.calls import JobLost
 from harness.commands.tune import lines, pool
-from harness.commands.tune.answer import Contest, Entry, describe_repeating_call
+from harness.commands.tune.answer import Contest, Entry
 from harness.commands.tune.cases import Case, Row, rows_of
 from harness.commands.tune.changed_files import check_files
 from harness.commands.tune.cluster import Cluster
+from harness.commands.tune.ending import print_ending
 from harness.commands.tune.folder import began_with, begin
 from harness.commands.tune.forecast import Forecast
 from harness.commands.tune.journal import Journal
 from harness.commands.tune.recipe_option import USUAL_FOLDER
 from harness.commands.tune.recipe_rows import add_recipe_settings, check_recipe_rows
 from harness.commands.tune.recipe_schedule import WITHOUT_SCHEDULE, list_scheduled_rows, replace_schedule
-from harness.commands.tune.recipes import offer_recipes, write_recipes
+from harness.commands.tune.recipes import write_recipes
 from harness.commands.tune.repeats import Repeats
 from harness.commands.tune.scaling import Scaling, scalings
 from harness.commands.tune.study import grouped, study
@@ -45,11 +46,10 @@ from harness.runner.twin.measuring import add_own_steps
 from harness.settings.arguments import of_hydra
 from harness.settings.composing import composed, quoted
 from harness.settings.folders import shown
-from harness.terminal.calls import choose_wording, is_python_caller
+from harness.terminal.calls import choose_wording
 from harness.terminal.commands import select_slurm_overrides, typed
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
-from harness.terminal.summary import show_lines
 from harness.tuning.trials import RATE, Result, Search, Trial, driven, together
 
 RESULTS = "results.json"
@@ -110,12 +110,13 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
             raise
         entries = [contest.entry(row) for contest, _ in answers for row in contest.rows]
         kept_folder = folder if keeps_files else None
-        _print_answers(console, answers, given, kept_folder)
+        contests = [contest for contest, _ in answers]
+        print_ending(console, contests, given.seeds, kept_folder)
         _write_results(answers, entries, kept_folder, given, console)
         if given.recipe:
             if was_scheduled:
                 console.say(f"\nnote: {WITHOUT_SCHEDULE}")
-            write_recipes(console, [contest for contest, _ in answers], options_folder)
+            write_recipes(console, contests, options_folder)
     return entries, not refused and all(entry["time_to_target_s"] is not None for entry in entries)
 
 
@@ -126,15 +127,6 @@ def _list_tuned_keys(flags: Sequence[str]) -> list[str]:
         for key in flag.split(","):
             keys.append(key if "." in key else f"algorithm.{key}")
     return [key for key in dict.fromkeys(keys) if key != RATE]
-
-
-def _print_answers(console: Terminal, answers: Sequence[Answered], options: Namespace, folder: Path | None) -> None:
-    for contest, fits in answers:
-        _print_contest(console, contest, fits)
-    if not options.recipe:
-        contests = [contest for contest, _ in answers]
-        _ask_for_seeds(console, contests, options.seeds, folder)
-        offer_recipes(console, contests)
 
 
 def _make_rows(
@@ -256,32 +248,6 @@ def _run_trials(
     return [result for result in map(journal.get, trials) if result is not None]
 
 
-def _print_contest(console: Terminal, contest: Contest, fits: Sequence[Scaling]) -> None:
-    show_lines(console, lines.title(contest), lines.sentences(contest, fits))
-    parts = [list(lines.aligned(lines.table(contest)))]
-    if predicted := lines.predictions(contest, fits):
-        parts.append(["predictions, which were neither tuned nor run:", *lines.aligned(predicted)])
-    commands = [contest.entry(row)["command"] for row in contest.rows if row.winner.runs]
-    if is_python_caller():
-        commands = [describe_repeating_call(row.winner) for row in contest.rows if row.winner.runs]
-    parts.append([f"{rank:>2}  {command}" for rank, command in enumerate(commands, 1)])
-    for part in filter(None, parts):
-        console.say("\n".join(["", *part]))
-
-
-def _ask_for_seeds(console: Terminal, contests: Sequence[Contest], num_seeds: int, folder: Path | None) -> None:
-    """Print the command that adds about as many seeds as the undecided contests need, if there are any."""
-    needed = max(contest.seeds_needed for contest in contests)
-    if needed <= num_seeds:
-        return
-    command = f"repeat the command with --seeds {needed}"
-    resume = [] if folder is None else [f"resume={shown(folder)}"]
-    if resume:
-        command = f"{typed('tune')} {shlex.join(resume)} --seeds {needed}"
-    command = choose_wording(command, "tune", resume, f"seeds={needed}")
-    console.say(f"\nto decide: about {needed} seeds in all are needed: {command}")
-
-
 def _write_results(
     answers: Sequence[Answered], entries: list[Entry], folder: Path | None, options: Namespace, console: Terminal
 ) -> None:
@@ -297,15 +263,15 @@ def _write_results(
             fits += [_describe_scaling(scaling) for scaling in scaled if scaling.fit]
         _save(folder / RESULTS, to_json({"entries": entries, "scaling": fits}, indent=1) + "\n")
         _save(folder / REPORT, html)
-        console.say(f"\nreport: {shown(folder / REPORT)}")
+        console.say(f"report      {shown(folder / REPORT)}")
     if options.figures:
         with explain_unwritable(options.figures):
             write_figures(answers, options.figures)
-        console.say(f"figures: {shown(options.figures)}")
+        console.say(f"figures     {shown(options.figures)}")
     tracking = answers[0][0].setup.tracking  # that of the first contest
     if isinstance(tracking, WandB) and tracking.mode != "disabled":
         try:
-            console.say(f"W&B: {_upload(tracking, answers, options.settings)}")
+            console.say(f"W&B         {_upload(tracking, answers, options.settings)}")
         except (UserError, ImportError) as error:
             console.say(f"note: {error}")
         if folder is not None:

@@ -1,4 +1,4 @@
-"""Ends a tuning with the recipes of its problems, or with the command that measures them."""
+"""Ends a tuning with the recipes of its problems."""
 
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -9,7 +9,6 @@ from harness.commands.tune.recipe_fit import Findings, fit_recipe
 from harness.commands.tune.recipe_option import find_preset_settings, format_usage, write_option
 from harness.commands.tune.recipe_rows import FACTOR, format_batches, format_command
 from harness.errors import UserError
-from harness.runner.advice.tune_command import would_follow_recipe
 from harness.runner.defaults.keys import BATCH, EPOCHS, RATE
 from harness.settings.folders import shown
 from harness.terminal.console import Terminal
@@ -33,16 +32,6 @@ def write_recipes(console: Terminal, contests: Sequence[Contest], folder: Path) 
         show_lines(console, f"recipe for {title(contest)}", _describe_recipe(findings, folder, file))
     if refusals:
         raise UserError("\n".join(refusals))
-
-
-def offer_recipes(console: Terminal, contests: Sequence[Contest]) -> None:
-    """Print the command that measures a recipe for each problem that lacks one."""
-    commands = {}
-    for contest in contests:
-        if contest.baseline and would_follow_recipe(contest.setup):
-            commands[contest.setup.choices["problem"]] = format_command(contest.rows[0].winner.row)
-    for command in commands.values():
-        console.say(f"\nfor fair defaults on any number of workers, measure a recipe: {command}")
 
 
 def _describe_recipe(findings: Findings, folder: Path, file: Path) -> Iterator[tuple[str, str]]:

@@ -3,30 +3,25 @@
 from collections.abc import Iterator, Sequence
 
 from harness.compare.ranking.best_baseline import Baseline
-from harness.compare.ranking.lines import SCRIPT_STEP, STEP, TARGET, Line
+from harness.compare.ranking.lines import SCRIPT_STEP, TARGET, Line
 from harness.compare.ranking.references import ID
 from harness.compare.ranking.rows import Table
-from harness.compare.reading.run import REPETITION
-from harness.compare.reading.versions import CHANGED_FILES, PROBLEM_DATA
 from harness.compare.text.caveats import caveats
-from harness.compare.text.conclusion import conclude, conclude_clock, conclude_family, join_sentences
+from harness.compare.text.conclusion import conclude, conclude_family
 from harness.compare.text.limits import describe_limits
-from harness.compare.text.optimum import find_main_sweep
 from harness.compare.text.partners import described, name_algorithm, name_hardware
-from harness.compare.text.placements import describe_placements
 from harness.compare.text.sentences import (
     counted,
     describe_interval,
     describe_rate,
     describe_ratio,
     describe_time,
-    join_words,
+    describe_unranked_baseline,
     lead_phrase,
     name_marks,
 )
-from harness.compare.text.simulator import judge_simulator, list_true_twins, suggest_calibration
-from harness.compare.text.standings import describe_unranked_baseline
-from harness.compare.verdict.contests import KINDS, hold_main_contest, list_map_contests
+from harness.compare.text.simulator import judge_simulator, list_true_twins
+from harness.compare.verdict.contests import KINDS, hold_main_contest
 from harness.compare.verdict.decisions import Winner, find_faster_baseline, winner
 from harness.compare.verdict.duels import is_baseline_unranked, judge_speedup
 from harness.compare.verdict.judge import TIED, UNDECIDED
@@ -34,17 +29,10 @@ from harness.compare.verdict.undecided import Undecided
 from harness.target import LOSS
 from harness.terminal.caveats import SPEEDUP, TIME
 
-NAMED_FILES = 3  # the most changed files that a sentence names
-
 
 def answer(table: Table) -> Iterator[tuple[str, str]]:
     """Yield the main conclusions of a comparison and then their caveats, as pairs of a label and a sentence."""
-    first_lines = list(headlines(table))
-    yield from first_lines
-    for kind in KINDS:
-        for line in _name_fastest(table, kind):
-            if line not in first_lines:
-                yield line
+    yield from headlines(table)
     yield from caveats(table)
 
 
@@ -63,7 +51,7 @@ def summarize(table: Table) -> Iterator[tuple[str, str]]:
         for kind in KINDS:
             yield from _name_fastest(table, kind)
         if list_true_twins(table):
-            yield "simulator", judge_simulator(table) + suggest_calibration(table)
+            yield "simulator", judge_simulator(table)
     across_tables = conclude_family(table)  # for a sweep over a setting of the problem, which has several tables
     if across_tables:
         yield "all tables", across_tables
@@ -71,46 +59,15 @@ def summarize(table: Table) -> Iterator[tuple[str, str]]:
 
 def list_details(table: Table) -> list[tuple[str, str]]:
     """Return the lines after the conclusion: each clock's limits and fastest row, the baselines, and the errors."""
-    is_predicted = table.key == STEP or any(line.cell.values("predicted/error_basis") for line in table.lines)
     details = []
     for kind in KINDS:
-        is_swept = table.key and (list_map_contests(table, kind) or find_main_sweep(table, kind))
-        sweep_conclusion = conclude_clock(table, kind) if is_swept else []
-        if kind == "simulated" and table.on("real"):  # the table's conclusion is then mainly about the real runs
-            details.append((kind, join_sentences(sweep_conclusion)))
         details += [("limit", sentence) for sentence in describe_limits(table, kind)]
-        # A sweep's conclusion replaces the line on the fastest row. Predicted times keep that line, since it says
-        # whether the errors of the predictions could undo the lead.
-        if is_predicted or not sweep_conclusion:
-            details += _name_fastest(table, kind)
-    details += describe_versions(table)
-    details += describe_placements(table)
+        details += _name_fastest(table, kind)
     for baseline in table.baselines:
         details.append((f"{baseline.cell.kind} baseline", _describe_baseline(table, baseline)))
     details.append(("simulator", judge_simulator(table)))
     already_shown = " ".join(sentence for _, sentence in summarize(table))
     return [(label, sentence) for label, sentence in details if sentence and sentence not in already_shown]
-
-
-def describe_versions(table: Table) -> Iterator[tuple[str, str]]:
-    """Yield a sentence for each part of the user's code or data that has changed between the runs."""
-    files_by_setting: dict[str, dict[str, None]] = {}
-    for run in table.runs:
-        for setting, files in run.manifest.get(CHANGED_FILES, {}).items():
-            files_by_setting.setdefault(setting, {}).update(dict.fromkeys(files))
-    for setting, changed in files_by_setting.items():
-        names = list(changed)
-        if len(names) > NAMED_FILES:
-            names[NAMED_FILES:] = [counted(len(names) - NAMED_FILES, "other file")]
-        change = f"{join_words(names)} changed between the runs"
-        if setting == PROBLEM_DATA:
-            change = f"the content or the time stamps of {change}"
-        if table.first_run.roles.get(setting) == REPETITION:  # the user has passed the --role that is suggested below
-            yield "versions", f"{change}, which are averaged as you asked"
-        else:
-            counting = f"{setting.partition('.')[2]} counts from the oldest"
-            fix = f"if that changed no result, compare with --role {setting}=repetition"
-            yield "versions", f"{change}, so {counting}; {fix}"
 
 
 def _name_fastest(table: Table, kind: str) -> Iterator[tuple[str, str]]:

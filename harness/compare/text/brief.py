@@ -1,49 +1,92 @@
-"""Prints the short form of a comparison, with which a sweep ends. `table.py` prints the whole one."""
+"""Prints how a sweep and a tuning end: the ranking, the conclusion and the first doubt. `table.py` prints everything.
 
-from collections.abc import Iterator, Sequence
+Below the ranking are at most 12 lines and 100 words, apart from commands and paths. The caller adds up to six short
+lines on its files. If the rest would be too long, whole sentences are left out.
+"""
+
+from collections.abc import Sequence
 
 from rich.console import Console
+from rich.text import Text
 
-from harness.compare.ranking.rows import Table, tables
-from harness.compare.reading.run import Run
-from harness.compare.reading.runs import Skipped
-from harness.compare.text.answer import describe_versions, summarize
-from harness.compare.text.caveats import explain_marks
-from harness.compare.text.conclusion import conclude_family
-from harness.compare.text.deciding import list_deciding_steps
-from harness.compare.text.placements import describe_placements
-from harness.compare.text.run_caveats import describe_run_caveats
+from harness.compare.ranking.rows import Table
+from harness.compare.text.answer import summarize
+from harness.compare.text.caveats import list_notes
+from harness.compare.text.conclusion import list_sentences, make_sentence
+from harness.compare.text.doubts import Doubt
 from harness.compare.text.simulator import list_true_twins
-from harness.compare.text.table import drop_spare_columns, parts, print_heading, show_labelled, show_omissions, title
-from harness.terminal.speedup import FAIR
+from harness.compare.text.table import drop_spare_columns, parts, print_heading, show_labelled, title
 
-UNTUNED = "it is not tuned, so the speedups may be too large"
 FEW_TWINS = 4  # a ranking with more pairs of twins has one line for each pair
 WIDTH = 120  # the width in characters, if the output is not a terminal
+LABEL_WIDTH = 12
+MOST_SENTENCES = 4  # of the conclusion
+MOST_WORDS = 78  # of the conclusion and the doubt
+LEFT_OUT_FIRST = ("order", "losers", "simulated", "workers", "settings", "error")  # topics of `conclusion.py`
 
 
-def show_briefly(runs: Sequence[Run], skipped: Sequence[Skipped], console: Console) -> None:
-    """Print each ranking with its conclusion, then every caveat once, and what would decide the open contests."""
+def show_ranking(table: Table, console: Console, notes: Sequence[tuple[str, str]] = ()) -> None:
+    """Print a table's title, the labelled `notes` and its own, and its ranking."""
     original_width = console.width
     console.width = original_width if console.is_terminal else WIDTH
-    ranked = tables(runs)
-    family = ranked[0].family  # one table with the rows of all that differ only in a problem's setting or the target
-    is_one_family = family is not None and len(family.rows) == len(family.all_rows)  # it has every row of every table
-    across_tables = conclude_family(ranked[0]) if is_one_family else ""
-    for table in ranked:
-        heading, grid = next(parts(table, joins_twins=_has_many_twins(table)))  # the first part is the ranking
-        print_heading(console, heading)
-        drop_spare_columns(grid, console)
-        console.print(grid)
-        if not across_tables:
-            print_heading(console, title(table))
-            show_labelled(summarize(table), console)
-    if across_tables:  # the family's conclusion replaces those of the single tables
-        print_heading(console, "\n".join(map(title, ranked)))
-        show_labelled([("conclusion", across_tables)], console)
-    show_labelled(dict.fromkeys(_list_caveats(ranked)), console)
-    show_omissions(runs, skipped, console)
+    _, grid = next(parts(table, joins_twins=_has_many_twins(table)))  # the first part is the ranking
+    print_heading(console, title(table))
+    show_labelled([*notes, *list_notes(table)], console)
+    drop_spare_columns(grid, console)
+    console.print(grid)
     console.width = original_width
+
+
+def show_conclusion(ranked: Sequence[Table], doubts: Sequence[Doubt], console: Console) -> None:
+    """Print the conclusion of some tables, and the first of their ranked doubts with what to do about it."""
+    lines = _word_doubt(doubts[0]) if doubts else {}
+    room = MOST_WORDS - (_count_words(doubts[0].sentence, doubts[0].fix) if doubts else 0)
+    sentences = _list_sentences(ranked)
+    for topic in [*LEFT_OUT_FIRST, *reversed(list(sentences)[1:])]:
+        if len(sentences) > MOST_SENTENCES or _count_words(*sentences.values()) > room:
+            sentences.pop(topic, None)
+    console.print()
+    for label, text in {"conclusion": "\n".join(sentences.values()), **lines}.items():
+        if text:
+            indented = text.replace("\n", "\n" + " " * LABEL_WIDTH)
+            console.print(Text.assemble((f"{label:<{LABEL_WIDTH}}", "bold"), indented), soft_wrap=True)
+
+
+def count_further_doubts(doubts: Sequence[Doubt]) -> str:
+    """Return words such as "2 more doubts: ", for the line that says where they are; "" if there are none."""
+    num_further = len(doubts) - 1
+    if num_further < 1:
+        return ""
+    return f"{num_further} more doubt{'' if num_further == 1 else 's'}: "
+
+
+def _list_sentences(ranked: Sequence[Table]) -> dict[str, str]:
+    """Return the conclusion's sentences by their topics. Tables of different problems get one sentence each."""
+    # A family joins the tables that differ only in a setting of the problem, or in the target.
+    family = ranked[0].family if ranked else None
+    if family is not None and len(family.rows) == len(family.all_rows):
+        ranked = [family]
+    sentences = {}
+    for table in ranked:
+        # Scripts, primitives and tables without any result have no conclusion, but lines on their fastest rows.
+        of_table = list_sentences(table) or {label: make_sentence(text) for label, text in summarize(table)}
+        if len(ranked) == 1:
+            return of_table
+        for text in list(of_table.values())[:1]:
+            sentences[title(table)] = f"{table.problem}: {text}"
+    return sentences
+
+
+def _word_doubt(doubt: Doubt) -> dict[str, str]:
+    """Return the texts of the lines `doubt` and `next`. A command has its line to itself, so that it can be pasted."""
+    sentence = make_sentence(doubt.sentence)
+    if doubt.command:
+        return {"doubt": f"{sentence} {doubt.fix[0].upper()}{doubt.fix[1:]}:", "next": doubt.command}
+    return {"doubt": sentence, "next": doubt.fix}
+
+
+def _count_words(*texts: str) -> int:
+    return sum(len(text.split()) for text in texts)
 
 
 def _has_many_twins(table: Table) -> bool:
@@ -52,23 +95,3 @@ def _has_many_twins(table: Table) -> bool:
     all_have_twins = len(list_true_twins(table)) == len(table.rows)
     no_cell_is_shared = len(table.lines) == 2 * len(table.rows)  # `lines` has each cell only once
     return len(table.rows) > FEW_TWINS and num_machines == 2 and all_have_twins and no_cell_is_shared
-
-
-def _list_caveats(ranked: Sequence[Table]) -> Iterator[tuple[str, str]]:
-    """Yield the labelled caveats of all tables, with repeats, the first step that decides a contest, and a tuning."""
-    tunings = []
-    for label, sentence in describe_run_caveats([line for table in ranked for line in table.lines]):
-        if FAIR in sentence:
-            tunings.append((label, sentence))
-        else:
-            yield label, sentence
-    for table in ranked:
-        yield from describe_versions(table)
-        yield from describe_placements(table)
-        yield from explain_marks(table)
-        if not all(baseline.is_tuned or baseline.is_from_recipe for baseline in table.baselines):
-            yield "baseline", UNTUNED if tunings else f"{UNTUNED}: baseline=tuned tunes it"
-    steps = list(list_deciding_steps(ranked))
-    if steps:
-        yield "to decide", steps[0] if len(steps) == 1 else f"as the first of the steps in the details, {steps[0]}"
-    yield from tunings

@@ -1,6 +1,6 @@
-"""The notes below a ranking: what the marks beside its numbers, such as ^ and ~, mean, and what to do about them."""
+"""Finds all doubts about a comparison, in the order of `doubts.py`, and the notes that its ranking needs."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from harness.compare.grouping.machines import ANOTHER
 from harness.compare.ranking.errors import TOLERANCE, WHOLLY_MEASURED
@@ -8,25 +8,27 @@ from harness.compare.ranking.lines import TARGET
 from harness.compare.ranking.rows import Table
 from harness.compare.reading.labels import find_shared_settings
 from harness.compare.reading.options import spell_label
+from harness.compare.reading.run import REPETITION
 from harness.compare.reading.targets import TEST_SUBSET
-from harness.compare.text.deciding import list_deciding_steps
+from harness.compare.reading.versions import CHANGED_FILES, PROBLEM_DATA
+from harness.compare.text.deciding import list_open_questions
+from harness.compare.text.doubts import MINOR, MISSED_TARGET, UNFAIR_RATE, Doubt
+from harness.compare.text.placements import describe_placements
 from harness.compare.text.run_caveats import describe_run_caveats
-from harness.compare.text.sentences import (
-    counted,
-    rough_sentence,
-)
-from harness.compare.text.simulator import advise_on_other_machines, list_true_twins
-from harness.compare.text.tuning import offers_tuning
+from harness.compare.text.sentences import counted, join_words, rough_sentence
+from harness.compare.text.simulator import advise_on_other_machines, list_true_twins, needs_calibration
 from harness.records.time_scale import TIMINGS
 from harness.target import EARLIER_RULE
+from harness.terminal.commands import typed
+
+NAMED_FILES = 3  # the most changed files that a sentence names
 
 
 def caveats(table: Table) -> Iterator[tuple[str, str]]:
-    """Yield what would decide the open contests, the caveats of the runs, and all notes on the ranking."""
-    for step in list_deciding_steps([table]):
-        yield "to decide", step
-    yield from describe_run_caveats(table.lines)
-    yield from explain_marks(table)
+    """Yield all doubts about a table and all notes on its ranking, as pairs of a label and a sentence."""
+    for doubt in list_doubts([table]):
+        yield doubt.label, doubt.text
+    yield from list_notes(table)
     details = {
         "one worker": _describe_measured_twins(table),
         "timed again": _describe_repeated_times(table),
@@ -36,7 +38,19 @@ def caveats(table: Table) -> Iterator[tuple[str, str]]:
     yield from ((label, sentence) for label, sentence in details.items() if sentence)
 
 
-def explain_marks(table: Table) -> Iterator[tuple[str, str]]:
+def list_doubts(ranked: Sequence[Table]) -> list[Doubt]:
+    """Return the doubts about some tables. The one that can move the answer furthest comes first."""
+    doubts = [*list_open_questions(ranked), *describe_run_caveats([line for table in ranked for line in table.lines])]
+    for table in ranked:
+        doubts += _doubt_ranking(table)
+    # One rate is too low for some rows and too high for others, so a tuning replaces all advice to change it.
+    is_one_sweep = len({run.manifest.get("group") or run.id for table in ranked for run in table.runs}) == 1
+    if is_one_sweep and any(doubt.rank == UNFAIR_RATE and doubt.command for doubt in doubts):
+        doubts = [doubt._replace(fix="") if "algorithm.learning_rate" in doubt.fix else doubt for doubt in doubts]
+    return sorted(dict.fromkeys(doubts), key=lambda doubt: doubt.rank)
+
+
+def list_notes(table: Table) -> Iterator[tuple[str, str]]:
     """Yield the notes without which the ranking cannot be read, as pairs of a label and a sentence."""
     for note in dict.fromkeys(run.summary.get("measured/note") for run in table.runs):
         if note:
@@ -44,20 +58,57 @@ def explain_marks(table: Table) -> Iterator[tuple[str, str]]:
     names = [spell_label(row.name, row.first_cell.first_run) for row in table.rows]
     sentences = {
         "in all rows": ", ".join(find_shared_settings(names)),
-        ANOTHER: advise_on_other_machines(table),
         "timed as": table.first_run.summary.get("timed_as/note", ""),
-        "not held": _describe_lost_targets(table),
+    }
+    yield from ((label, sentence) for label, sentence in sentences.items() if sentence)
+
+
+def _doubt_ranking(table: Table) -> Iterator[Doubt]:
+    """Yield the doubts that concern a table's runs together."""
+    num_lost = sum(len(line.lost) for line in table.lines)
+    if num_lost:
+        lost = f"{counted(num_lost, 'run')} reached the target and fell back, which ranks as a miss"
+        yield Doubt(MISSED_TARGET, "not held", lost, "a smaller algorithm.learning_rate may hold it")
+    if needs_calibration(table):
+        fix = "calibrate that machine while it is idle, and start a new sweep"
+        yield Doubt(MINOR, "calibration", "the twins are far off", fix, typed("calibrate"))
+    sentences = {
+        ANOTHER: advise_on_other_machines(table),
         "test samples": _describe_test_subset(table),
         "common value": _describe_common_values(table),
         "rough": rough_sentence(table),
         "ended early": _describe_early_ends(table),
         "earlier rule": _describe_earlier_rule(table),
     }
-    yield from ((label, sentence) for label, sentence in sentences.items() if sentence)
+    for label, text in [*_describe_versions(table), *describe_placements(table), *sentences.items()]:
+        sentence, _, fix = text.partition(": ")
+        if sentence:
+            yield Doubt(MINOR, label, sentence, fix)
+
+
+def _describe_versions(table: Table) -> Iterator[tuple[str, str]]:
+    """Yield a sentence for each part of the user's code or data that has changed between the runs."""
+    files_by_setting: dict[str, dict[str, None]] = {}
+    for run in table.runs:
+        for setting, files in run.manifest.get(CHANGED_FILES, {}).items():
+            files_by_setting.setdefault(setting, {}).update(dict.fromkeys(files))
+    for setting, changed in files_by_setting.items():
+        names = list(changed)
+        if len(names) > NAMED_FILES:
+            names[NAMED_FILES:] = [counted(len(names) - NAMED_FILES, "other file")]
+        change = f"{join_words(names)} changed between the runs"
+        if setting == PROBLEM_DATA:
+            change = f"the content or the time stamps of {change}"
+        if table.first_run.roles.get(setting) == REPETITION:  # the user has passed the --role that is suggested below
+            yield "versions", f"{change}, which are averaged as you asked"
+        else:
+            counting = f"{setting.partition('.')[2]} counts from the oldest"
+            fix = f"if that changed no result, compare with --role {setting}=repetition"
+            yield "versions", f"{change}, so {counting}; {fix}"
 
 
 def _describe_early_ends(table: Table) -> str:
-    """Return what the mark ^ means; "" if the table has none."""
+    """Return what the mark "ended early" means; "" if the table has none."""
     num_rows = sum(line.has_ended_too_soon for line in table.lines)
     has_baseline = any(line.has_baseline_ended_too_soon for line in table.lines)
     if num_rows and has_baseline:
@@ -67,7 +118,7 @@ def _describe_early_ends(table: Table) -> str:
     else:
         return ""
     numbers = "times and speedups" if num_rows else "speedups"
-    return f"{runs} ended just after the target, so a larger budget may change the {numbers} with ^"
+    return f"{runs} ended just after the target, so a larger budget may change these {numbers}"
 
 
 def _describe_earlier_rule(table: Table) -> str:
@@ -75,15 +126,7 @@ def _describe_earlier_rule(table: Table) -> str:
     count = len({run.id for run in runs if run.summary.get(EARLIER_RULE)})
     if not count or table.key != TARGET:
         return ""
-    return f"the time of {counted(count, 'run')} (^) is the one that an earlier release recorded, by its own rule"
-
-
-def _describe_lost_targets(table: Table) -> str:
-    count = sum(len(line.lost) for line in table.lines)
-    if not count:
-        return ""
-    sentence = f"{counted(count, 'run')} reached the target and fell back, which ranks as a miss"
-    return sentence if offers_tuning(table.runs) else f"{sentence}: a smaller learning rate may hold it"
+    return f"the time of {counted(count, 'run')} is the one that an earlier release recorded, by its own rule"
 
 
 def _describe_repeated_times(table: Table) -> str:
@@ -125,15 +168,12 @@ def _describe_measured_twins(table: Table) -> str:
 
 
 def _describe_common_values(table: Table) -> str:
-    """Return what the mark * on a speedup means; "" if the table has none."""
+    """Return why some speedups are not taken at the target; "" if all are."""
     if not any(line.common_speedups for line in table.lines):
         return ""
     value = f"the best {table.target.metric} that run and baseline both reach"
     reason = "the run or its baseline missed the target" if table.key == TARGET else "there is no target"
-    sentence = f"a speedup with * is taken at {value}, since {reason}"
-    if any(line.has_rough_common_value for line in table.lines):
-        sentence += "; with ~, between evaluations that are far apart"
-    return sentence
+    return f"some speedups are taken at {value}, since {reason}"
 
 
 def _describe_missing_runs(table: Table) -> str:

@@ -1,7 +1,7 @@
 """The columns of the ranking: which ones a table has, and the text of each line in them.
 
 A printed line is a dict from each column's header to its text. Columns without a heading need distinct keys too, so
-their headers are one to four spaces. `lay_out_grid` drops the columns that are empty in all lines.
+their headers are one or two spaces. `lay_out_grid` drops the columns that are empty in all lines.
 """
 
 import re
@@ -24,7 +24,9 @@ from harness.compare.reading.options import name_option, spell_label
 from harness.compare.reading.settings import ClassName
 from harness.compare.text.grids import lay_out_grid
 from harness.compare.text.partners import name_hardware
+from harness.compare.text.sentences import name_marks
 from harness.compare.verdict.contests import KINDS, hold_contests, list_map_contests, list_races
+from harness.compare.verdict.recommendations import list_recommendations
 from harness.records.accuracy import signed
 from harness.terminal.caveats import SPEEDUP
 from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS, choose_unit, format_quantity, format_ratio, round_to_digits
@@ -36,7 +38,7 @@ FINAL_LOSS = "final\nloss"  # the same for runs without a target; unlike `LOSS`,
 EPOCH_TIME = "time per\nepoch"  # a second time, for runs that had no target and are ranked by one that the table chose
 BATCH = "global\nbatch"
 PRODUCT = "speedup =\nthroughput x stat."
-REMARKS = "  "  # the column for remarks such as "blew up"
+REMARKS = "  "  # the column for marks such as "missed" or "disturbed"
 SPEEDUP_ERRORS = {"time_to_target_speedup": "error of\nspeedup", "throughput_speedup": "error of\nthroughput"}
 
 
@@ -47,7 +49,6 @@ def lay_out_ranking(table: Table, joins_twins: bool = False) -> Grid:
     setting_columns = _format_settings(table)
     rows, ranks = _order_by_condition(table)
     shared_settings = find_shared_settings([spell_label(row.name, row.first_cell.first_run) for row in rows])
-    has_errors = any(row.error and not row.is_another_machine for row in rows)
     lines = {}  # the texts of each printed line, by the headers of their columns
     for row in rows:
         for line in row.lines:
@@ -55,8 +56,6 @@ def lay_out_ranking(table: Table, joins_twins: bool = False) -> Grid:
             shown = replace(line, rank=ranks[cell_id]) if cell_id in ranks else line
             texts = _format_line(row, shown, table, unit, cell_id in undecided, setting_columns[cell_id])
             texts["algorithm"] = drop_settings(texts["algorithm"], shared_settings).replace(",", ", ")
-            if not has_errors:  # the column "error" then has only words such as "disturbed", so it loses its heading
-                texts = {"   " if header == "error" else header: text for header, text in texts.items()}
             # A real cell with several twins is in several rows. Its key is the same in each, so it is listed once.
             lines[id(row.twins.real), cell_id, line.key] = texts | _format_metrics(line, table.metrics)
     batches = {texts[BATCH] for texts in lines.values()} - {""}
@@ -75,8 +74,6 @@ def _join_twins(real: dict[str, str], simulated: dict[str, str], table: Table, u
     machine = simulated["hardware"]
     errors = ("error", *SPEEDUP_ERRORS.values())
     texts = {header: text for header, text in real.items() if header not in ("hardware", *errors)}
-    disturbance = real.get("error")  # a real line has no error, but may say "disturbed" in that column
-    texts[REMARKS] = ", ".join(filter(None, [real[REMARKS], disturbance]))
     texts[f"{machine}\nvirtual {unit}"] = f"{simulated[REMARKS]} {simulated[_name_time(table)]}".strip()
     texts["error"] = simulated.get("error", "")
     texts[f"{machine}\nspeedup"] = simulated[PRODUCT].partition(" = ")[0]  # "1.80" of "1.80 = 2.00 x 0.90"
@@ -97,10 +94,12 @@ def choose_time_unit(table: Table) -> str:
 
 def _find_undecided_cells(table: Table) -> set[int]:
     """Return the ids of the cells that stopped too early to tell whether they beat the leader."""
-    cell_ids = set()
+    cell_ids: set[int] = set()
     for kind in KINDS:
-        for race in list_races(table, kind):
-            cell_ids.add(id(race.line.cell))
+        races = list_races(table, kind)
+        for recommendation in list_recommendations(table, kind):
+            races += recommendation.contest.races
+        cell_ids.update(id(race.line.cell) for race in races)
     return cell_ids
 
 
@@ -175,25 +174,17 @@ def _format_line(
         metric_header: _format_number(final_value),
         FINAL_LOSS: "" if line.final_loss is None else f"{line.final_loss:.4g}",
         EPOCH_TIME: _format_epoch_time(line, unit),
-        "error": _format_error_or_mark(row, line),
+        "error": _format_error(row, line),
         ANOTHER.replace(" ", "\n"): _format_difference(row, line),
         "sim.\nrank": simulated_rank,
         PRODUCT: _format_speedup(line),
         **_format_speedup_error(row, line, table.checked_speedup),
-        "* at\nvalue": _format_number(line.common_value),  # where a speedup with the mark * is taken
-        "    ": _format_baseline_limit(line),
+        "speedup is\ntaken at": _format_number(line.common_value),  # if that is not the target
         **_format_shares(line),
         sent_header: _format_sent(line),
         "memory": _format_bytes(line.quantity("memory")),
         "MFU\n%": _format_percent(line.cell.values("predicted/mfu")),
     }
-
-
-def _format_baseline_limit(line: Line) -> str:
-    if not line.cell.values(LIMIT):
-        return ""
-    lacks_baseline = any(caveat.kind == "no_baseline" for caveat in line.caveats)
-    return "no baseline" if lacks_baseline else "short baseline"
 
 
 def _format_batch(line: Line) -> str:
@@ -216,9 +207,7 @@ def _format_rates(line: Line, unit: str) -> dict[str, str]:
 
 def _format_time(line: Line, unit: str) -> str:
     if line.time is not None:
-        about = "~" if line.is_rough else ""
-        time = about + written(line.time.value / TIME_UNITS[unit])
-        return _mark(time, "^" if line.has_ended_too_soon else "")
+        return written(line.time.value / TIME_UNITS[unit])
     if any(run.status == "diverged" for run in line.cell.runs):
         return "diverged"
     if line.missed_s:
@@ -231,11 +220,6 @@ def _format_epoch_time(line: Line, unit: str) -> str:
     return written(time.value / TIME_UNITS[unit]) if time else ""
 
 
-def _mark(text: str, marks: str) -> str:
-    """Put marks before a number, in brackets so that they cannot be read as digits."""
-    return f"({marks}) {text}" if marks else text
-
-
 def _format_interval(interval: Interval | None, unit: str) -> str:
     """Return the ends of a time's interval; "" for a single run."""
     if interval is None or not interval.is_known:
@@ -246,26 +230,29 @@ def _format_interval(interval: Interval | None, unit: str) -> str:
 
 
 def _format_remarks(line: Line, is_undecided: bool) -> str:
-    """Return how many runs reached the target, and whether one blew up with a finite loss, fell back or stopped."""
-    remarks = []
-    if line.reached:
-        remarks.append(line.reached)
-    if any(run.has_blown_up and run.status == "finished" for run in line.cell.runs):
-        remarks.append("blew up")
-    elif line.lost:
-        remarks.append("not held")
-    if line.is_invalid:
-        remarks.append("never averaged" if line.has_never_averaged else "invalid")
-    if is_undecided:
-        remarks.append("undecided")
-    return ", ".join(remarks)
+    """Return the words that say why a line has no result, or why its numbers are less sound than they look."""
+    has_blown_up = any(run.has_blown_up and run.status == "finished" for run in line.cell.runs)
+    has_missed = line.key == TARGET and line.time is None and not line.cell.has_blown_up
+    lacks_baseline = any(caveat.kind == "no_baseline" for caveat in line.caveats)
+    applies = {
+        line.reached: True,  # such as "2 of 3 seeds"
+        "blew up": has_blown_up,
+        "not held": line.lost and not has_blown_up,
+        "missed": has_missed and not line.lost and not is_undecided,
+        "stopped too early": is_undecided,
+        "never averaged" if line.has_never_averaged else "invalid": line.is_invalid,
+        **dict.fromkeys(name_marks(line, SPEEDUP), not line.is_invalid),
+        "rough": line.is_rough or line.has_rough_speedup or line.has_rough_common_value,
+        "earlier rule" if line.has_earlier_rule else "ended early": line.has_ended_too_soon,
+        "baseline ended early": line.has_baseline_ended_too_soon and not line.has_ended_too_soon,
+        "no baseline" if lacks_baseline else "short baseline": line.cell.values(LIMIT),
+    }
+    return ", ".join(word for word, holds in applies.items() if word and holds)
 
 
-def _format_error_or_mark(row: Row, line: Line) -> str:
-    """Return a simulated line's error, against its twin or at the nearest measured case, or a real line's mark."""
-    if line.cell is row.twins.real:
-        return "disturbed" if line.cell.is_disturbed else ""
-    if row.is_another_machine:
+def _format_error(row: Row, line: Line) -> str:
+    """Return a simulated line's error, against its twin or at the nearest measured case."""
+    if line.cell is row.twins.real or row.is_another_machine:
         return ""
     if row.error is not None:
         return signed(row.error.signed)
@@ -293,27 +280,16 @@ def _format_difference(row: Row, line: Line) -> str:
 
 
 def _format_speedup(line: Line) -> str:
-    """Return "speedup = throughput x efficiency": to the target, else at the common value (*), else only throughput."""
-    factors = [format_factor(line.speedups[name].value) for name in SPEEDUPS if name in line.speedups]
-    marks = line.mark(SPEEDUP)
-    if line.has_baseline_ended_too_soon:
-        marks += "^"
-    if len(factors) == len(SPEEDUPS):
-        return _mark(_format_product(factors, line.has_rough_speedup), marks)
+    """Return "speedup = throughput x efficiency": to the target, else at the common value, else only the throughput."""
+    values = [line.speedups[name].value for name in SPEEDUPS if name in line.speedups]
     if line.common_speedups:
         speedup = line.common_speedups["time_to_target"].value
         efficiency = line.common_speedups["statistical_efficiency"].value
-        factors = [format_factor(value) for value in (speedup, speedup / efficiency, efficiency)]
-        return _mark(_format_product(factors, line.has_rough_common_value), f"{marks}*")
-    if factors:
-        return _mark(f"throughput {factors[0]:>4}", marks)
-    return ""
-
-
-def _format_product(factors: Sequence[str], is_rough: bool) -> str:
-    speedup, throughput, efficiency = factors
-    about = "~" if is_rough else ""
-    return f"{about}{speedup} = {throughput:>4} x {efficiency:>4}"
+        values = [speedup, speedup / efficiency, efficiency]
+    factors = [format_factor(value) for value in values]
+    if len(factors) == len(SPEEDUPS):
+        return "{} = {:>4} x {:>4}".format(*factors)
+    return f"throughput {factors[0]:>4}" if factors else ""
 
 
 def _format_shares(line: Line) -> dict[str, str]:

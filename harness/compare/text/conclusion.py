@@ -1,123 +1,293 @@
-"""The conclusion of a study, in at most five short sentences. Each one states verdicts of the judge.
+"""The conclusion of a study: what to use, and why. Each sentence states verdicts of the judge.
 
-| the study has | its sentences come from |
+| topic | what its sentence says |
 |---|---|
-| several methods under several conditions | `crossings.py` |
-| otherwise, a swept number | `optimum.py` |
-| neither | `standings.py` |
+| choice | the algorithms, the workers and the speedup, or that nothing beats one worker |
+| workers | where more workers stop paying, and whether throughput or statistical efficiency is the reason |
+| settings | where the winner changes over the other swept settings, such as the bandwidth |
+| losers | which methods are slower |
+| simulated | the choice among the simulated runs, if some of them have no real twin |
+| order, error | whether the twins have the order of the real runs, and how far off they are |
 
-If a table could not choose a target, these sentences are about throughput, unless its methods learn differently.
-With both clocks, these sentences are about the real runs, and the last ones say whether the simulator agrees.
+With both clocks, the first four are about the real runs. `verdict/recommendations.py` decides what to use.
 """
 
+import math
 from collections.abc import Sequence
+from functools import partial
 
-from harness.compare.ranking.lines import EPOCH, STEP, TARGET
+from harness.compare.grouping.design import Design, count_workers
+from harness.compare.grouping.quantities import quantity, value
+from harness.compare.ranking.lines import EPOCH, STEP, TARGET, Line
 from harness.compare.ranking.rows import Table
-from harness.compare.text.crossings import compare_methods, compare_with_baseline, describe_condition
-from harness.compare.text.optimum import describe_optimum, describe_result, find_main_sweep
-from harness.compare.text.sentences import SEQUENTIAL, doubt_predictions
+from harness.compare.reading.settings import WORKERS
+from harness.compare.text.regions import describe_condition, describe_region, list_varied_settings
+from harness.compare.text.sentences import (
+    ONE_WORKER,
+    describe_rate,
+    describe_ratios,
+    describe_time,
+    describe_unranked_baseline,
+    join_clauses,
+    join_words,
+    name_marks,
+)
 from harness.compare.text.simulator import describe_order, describe_typical_error, list_true_twins
-from harness.compare.text.standings import describe_standings
-from harness.compare.verdict.contests import KINDS, Contest, list_map_contests, list_reported_contests
-from harness.compare.verdict.duels import THROUGHPUT, find_baseline_time, judge_speedup
+from harness.compare.verdict.contests import KINDS, Contest
+from harness.compare.verdict.duels import THROUGHPUT, is_baseline_unranked, judge_lines, judge_speedup
+from harness.compare.verdict.judge import LOST, WON
+from harness.compare.verdict.recommendations import Recommendation, find_main_recommendation, list_recommendations
+from harness.terminal.caveats import SPEEDUP, TIME
+from harness.terminal.summary import written
 
-SENTENCES = 5
-OF_FIRST_CLOCK = 3  # the most sentences about the real runs, if there are simulated ones too
-RIVALS = 3  # the most sentences that compare two methods
+LONGEST_LIST = 80  # a list of names with more characters is cut short
+MOST_WINNERS = 3  # the most winners that a sentence names, each with the settings at which it wins
+EPOCHS = "stat/epochs_to_target"
+LESS_TAUGHT = "each sample teaches less"  # a lower statistical efficiency, in plain words
+# A clause that begins with one of these words gets a capital. Any other begins with a name, such as an algorithm's.
+_FIRST_WORDS = ("a run ", "in ", "more ", "no ", "nothing ", "on ", "one ", "runs ", "some ", "the ", "these ", "with ")
 
 
 def conclude(table: Table) -> str:
-    """Return the conclusion, with a line for each sentence; "" if `conclude_clock` has none for the first clock."""
-    first_kind, *other_kinds = [kind for kind in KINDS if table.on(kind)]
-    sentences = conclude_clock(table, first_kind, OF_FIRST_CLOCK if other_kinds else SENTENCES)
-    if not sentences or not other_kinds:
-        return join_sentences(sentences)
-    room = SENTENCES - len(sentences)
-    order = describe_order(table)
-    error = describe_typical_error(table)
-    on_simulator = [order, error] if order else [error]
-    if len(list_true_twins(table)) < len(table.on("simulated")):  # some simulated rows have no real twin
-        most = room - 1 if list_true_twins(table) else room  # with twins, leave room for the sentence on their error
-        on_simulator = [*conclude_clock(table, "simulated", most), error]  # their own conclusion replaces `order`
-    return f"{join_sentences(sentences)}\n{join_sentences(on_simulator[:room])}".strip()
+    """Return the conclusion, with a line for each sentence; "" if the table has none."""
+    return "\n".join(list_sentences(table).values())
 
 
 def conclude_family(table: Table) -> str:
-    """Return how the methods compare across the tables of a sweep over a setting of the problem; else ""."""
-    family = table.family
-    if family and any(list_map_contests(family, kind) for kind in KINDS):
-        return conclude(family)
-    return ""
+    """Return the conclusion across the tables of a sweep over a setting of the problem; "" if there is none."""
+    return conclude(table.family) if table.family else ""
 
 
-def conclude_clock(table: Table, kind: str, most: int = SENTENCES) -> list[str]:
-    """Return at most `most` sentences about the runs on one clock, "real" or "simulated"."""
-    has_training_times = table.key in (TARGET, EPOCH, STEP)  # not those of users' scripts or of primitives
-    contests = list_reported_contests(table, kind) if has_training_times else []
-    if not any(contest.leader for contest in contests):
-        return []
+def list_sentences(table: Table) -> dict[str, str]:
+    """Return the sentences of the conclusion by their topics. Scripts and primitives have none."""
+    kind, *other_kinds = [kind for kind in KINDS if table.on(kind)]
+    clauses = _conclude_clock(table, kind)
+    if clauses and other_kinds:
+        if len(list_true_twins(table)) < len(table.on("simulated")):
+            clauses["simulated"] = _conclude_clock(table, "simulated").get("choice", "")
+        else:
+            clauses["order"] = describe_order(table)
+        clauses["error"] = describe_typical_error(table)
+    return {topic: make_sentence(clause) for topic, clause in clauses.items() if clause}
+
+
+def make_sentence(clause: str) -> str:
+    """Return a clause with its capital and its full stop. The name of an algorithm or a setting keeps its small letter.
+
+    >>> make_sentence("one worker wins"), make_sentence("gossip wins")
+    ('One worker wins.', 'gossip wins.')
+    """
+    initial = clause[0].upper() if clause.startswith(_FIRST_WORDS) else clause[0]
+    return f"{initial}{clause[1:]}."
+
+
+def _conclude_clock(table: Table, kind: str) -> dict[str, str]:
+    """Return the clauses on the runs of one clock by their topics, some of which may be empty."""
+    main = find_main_recommendation(table, kind) if table.key in (TARGET, EPOCH, STEP) else None
+    if main is None:
+        return {}
+    recommendations = list_recommendations(table, kind)
     machines = {line.cell.machine for line in table.on(kind)}
-    opening = f"On {machines.pop()}" if len(machines) == 1 else f"In {kind} runs"
-    if any(contest.unlike_rivals for contest in contests):
-        return [f"{opening}, the methods learn differently, so their throughput names no winner"]
-    proviso = _describe_proviso(table, contests)
-    room = most - len(proviso)
-    sweep = find_main_sweep(table, kind)
-    sentences = []
-    if len(contests) > 1:  # the three branches are the rows of the module's table
-        sentences = compare_methods(contests, max(1, min(RIVALS, room - 1)))  # leave one sentence for the baseline
-        sentences += [compare_with_baseline(contests), _name_fastest_run(table, kind)]
-    elif sweep:
-        sentences = describe_optimum(table, contests[0], sweep)
-    elif len(contests[0].lines) == len(table.on(kind)):  # standings would mislead if the contest left out some cells
-        sentences = describe_standings(contests[0])
-    sentences = list(filter(None, sentences))
-    if not sentences:
-        return []
-    if contests[0].key in (THROUGHPUT, EPOCH):
-        opening += ", in throughput"
-    return [f"{opening}, {sentences[0]}", *sentences[1:room], *proviso]
+    place = f"on {machines.pop()}" if len(machines) == 1 else f"in {kind} runs"
+    if main.contest.unlike_rivals:
+        return {"choice": f"{place}, the methods learn differently, so their throughput names no winner"}
+    if len(recommendations) > 1:
+        varied = list_varied_settings([recommendation.contest for recommendation in recommendations])
+        place += f" {describe_condition(table.design, {name: main.contest.condition[name] for name in varied})}"
+    if main.contest.key == THROUGHPUT:
+        return {"choice": f"{place}, {_describe_miss(main)}", "losers": _describe_choice(table, main)}
+    clauses = {"choice": f"{place}, {_describe_choice(table, main)}", "workers": _describe_more_workers(main)}
+    if len(recommendations) > 1:
+        return clauses | {"settings": _describe_winners(recommendations)}
+    return clauses | {"losers": _describe_losers(main)}
 
 
-def join_sentences(sentences: Sequence[str]) -> str:
-    """Return a line for each sentence, with its capital and full stop. An algorithm's name keeps its small letter."""
-    written = []
-    for sentence in sentences:
-        initial = sentence[0].upper() if sentence.startswith(("the ", "one ", "a run ")) else sentence[0]
-        written.append(f"{initial}{sentence[1:]}.")
-    return "\n".join(written)
+def _describe_miss(recommendation: Recommendation) -> str:
+    """Return what follows if no cell has held the target in all its runs."""
+    contest = recommendation.contest
+    have_some_seeds_reached = any(line.reached for line in contest.lines)  # `reached` is a text such as "2 of 3 seeds"
+    held = "held the target with all seeds" if have_some_seeds_reached else "held the target"
+    if contest.lines[-1].is_invalid:  # invalid cells are ranked last
+        held += " in a valid time"
+    if contest.result.is_led_by_baseline and not contest.result.duels:
+        return f"nothing beats {ONE_WORKER}, which alone {held}"
+    return f"no row {held}, so only throughput is compared"
 
 
-def _describe_proviso(table: Table, contests: Sequence[Contest]) -> list[str]:
-    """Return a list with the reservation without which the other sentences would mislead; empty if there is none."""
-    if contests[0].key == THROUGHPUT:  # throughput decides because no cell has held the target in all its runs
-        lines = table.on(contests[0].lines[0].cell.kind)
-        subject = f"Only {SEQUENTIAL}" if any(map(find_baseline_time, lines)) else "No setting"
-        have_some_seeds_reached = any(line.reached for line in lines)  # `reached` is a text such as "2 of 3 seeds"
-        qualifier = " with all seeds" if have_some_seeds_reached else ""
-        if lines[-1].is_invalid:  # invalid cells are ranked last
-            qualifier += " in a valid time"
-        return [f"{subject} held the target{qualifier}, so only throughput is compared"]
-    for contest in contests:
-        for rival in contest.finishers[1:]:  # the first finisher is the leader
-            verdict = contest.judge_against(rival)
-            if verdict.wins and doubt_predictions(contest.finishers[0], rival, verdict.lead.value):
-                return ["Some of these leads may lie within the error of the predictions"]
-    return []
+def _describe_choice(table: Table, recommendation: Recommendation) -> str:
+    """Return which cells to use and how fast they are, or that they do not beat one worker."""
+    contest = recommendation.contest
+    lines = recommendation.lines
+    best = lines[0]
+    verdict = judge_speedup(best, contest.key)
+    rival = ONE_WORKER if _has_tuned_baseline(table, best) else f"{ONE_WORKER}, whose rate is not tuned"
+    if contest.key in (THROUGHPUT, EPOCH):
+        rate = f"{_describe_speedups([best], contest.key)} that of {ONE_WORKER}" if verdict else _describe_rate(best)
+        verb = "has" if len(lines) == 1 else "have"
+        return f"{_name_with_workers(contest.design, lines, 'and')} {verb} the most throughput, {rate}"
+    fastest = _name_with_workers(contest.design, [best])
+    if contest.key == TARGET and is_baseline_unranked(best):
+        return f"{fastest} is undecided against {ONE_WORKER}, which {describe_unranked_baseline(best)}"
+    choice = f"use {_name_with_workers(contest.design, lines)}" + (", the fastest so far" if contest.races else "")
+    if verdict is None:
+        return f"{choice}: {'it' if len(lines) == 1 else 'the first'} {_describe_result(table, best)}"
+    if verdict.wins:
+        speedups = _describe_speedups(lines, contest.key)
+        return f"{choice}: {'it is' if len(lines) == 1 else 'they are'} {speedups} as fast as {rival}"
+    speedup = _describe_speedups([best], contest.key)
+    # A slower cell may still beat its own baseline, if that is slower too. One that stopped early may yet win.
+    if contest.races or any(map(recommendation.beats_baseline, contest.finishers)):
+        return f"the fastest so far, {fastest}, has {speedup} the speed of {rival}"
+    beats = "beats" if verdict.outcome == LOST else "clearly beats"
+    return f"nothing {beats} {rival}: the fastest, {fastest}, has {speedup} its speed"
 
 
-def _name_fastest_run(table: Table, kind: str) -> str:
-    """Return the sentence on a cell that beats its baseline and the cells of all conditions; "" if none does."""
-    design = table.design
-    overall = Contest(condition={}, lines=table.on(kind), key=table.key, design=design)  # all cells compete
-    best = overall.leader
-    has_several_problems = len({line.cell.problem for line in overall.lines}) > 1
-    if best is None or overall.tied or overall.races or has_several_problems:  # `races` are cells that stopped early
+def _has_tuned_baseline(table: Table, line: Line) -> bool:
+    baselines = [baseline for baseline in table.baselines if baseline.serves(line.cell.first_run)]
+    return any(baseline.is_tuned or baseline.is_from_recipe for baseline in baselines)
+
+
+def _describe_speedups(lines: Sequence[Line], key: str) -> str:
+    """Return the range of some cells' speedups, with words for what makes them less sound."""
+    verdicts = filter(None, (judge_speedup(line, key) for line in lines))
+    ratios = describe_ratios([verdict.lead for verdict in verdicts])
+    if key == TARGET and any(line.has_rough_speedup for line in lines):
+        ratios = f"about {ratios}"
+    return ratios + _describe_marks(lines, SPEEDUP)
+
+
+def _describe_marks(lines: Sequence[Line], number: str) -> str:
+    """Return words such as " (disturbed)" if some cells have a caveat on `number`, `TIME` or `SPEEDUP`; else ""."""
+    marks = sorted({word for line in lines for word in name_marks(line, number)})
+    return f" ({', '.join(marks)})" if marks else ""
+
+
+def _describe_rate(line: Line) -> str:
+    rate = quantity(line.cell, partial(value, key=THROUGHPUT))
+    if rate is None:
+        return f"with {describe_time(line)} an epoch"
+    return f"{written(rate.value)} samples a {'second' if line.cell.kind == 'real' else 'virtual second'}"
+
+
+def _describe_result(table: Table, line: Line) -> str:
+    """Return the result of a cell that is compared with no sequential run, as a predicate."""
+    if table.unit:
+        return f"has a predicted {describe_rate(line, table.unit)}"
+    if table.key == STEP:
+        return f"takes a predicted {describe_time(line)} a step"
+    return f"reaches the target in {describe_time(line)}{_describe_marks([line], TIME)}"
+
+
+def _describe_more_workers(recommendation: Recommendation) -> str:
+    """Return whether more workers than the recommended ones pay, and why not; "" unless their number varies."""
+    if not recommendation.varies_workers:
         return ""
-    verdict = judge_speedup(best)
-    if verdict is None or not verdict.wins:
+    contest = recommendation.contest
+    best = recommendation.lines[0]
+    larger = [line for line in contest.lines if line.cell.num_workers > best.cell.num_workers]
+    if not larger:
+        return "no larger number of workers was tried, and more may be faster still"
+    if any(map(contest.has_stopped, larger)):
+        return "some runs with more workers stopped too early to be ranked"
+    finishers = [line for line in contest.finishers if line.cell.num_workers > best.cell.num_workers]
+    if not finishers:
+        needed = max(best.cell.values(EPOCHS), default=math.inf)
+        misses = [line for line in larger if line.missed_s and not line.cell.has_blown_up and not line.is_invalid]
+        had_enough = any(min(line.cell.values("progress/epoch"), default=0) > needed for line in misses)
+        return f"more workers miss the target, since {LESS_TAUGHT}" if had_enough else "more workers have no result"
+    if contest.key != TARGET:
+        return "more workers show no gain in throughput"
+    method = contest.design.identify_method(best.cell)
+    rival = next((line for line in finishers if contest.design.identify_method(line.cell) == method), finishers[0])
+    reason = LESS_TAUGHT if _lacks_efficiency(rival, best) else "the throughput grows too little"
+    return f"more workers show no gain, since {reason}"
+
+
+def _lacks_efficiency(line: Line, best: Line) -> bool:
+    """Return whether a cell with more workers than `best` loses more by needing more samples than by its throughput."""
+    epochs = quantity(line.cell, partial(value, key=EPOCHS))
+    best_epochs = quantity(best.cell, partial(value, key=EPOCHS))
+    if not (epochs and best_epochs and line.time and best.time):
+        return False
+    efficiency_loss = epochs.value / best_epochs.value
+    whole_loss = line.time.value * line.cell.num_workers / (best.time.value * best.cell.num_workers)
+    return efficiency_loss > whole_loss / efficiency_loss
+
+
+def _describe_losers(recommendation: Recommendation) -> str:
+    """Return which methods lose to one worker, and how much longer the other beaten ones take at their best."""
+    contest = recommendation.contest
+    design = contest.design
+    best_by_method: dict[str, Line] = {}
+    for line in contest.finishers:
+        best_by_method.setdefault(_name_method(design, line), line)
+    has_winner = judge_speedup(contest.finishers[0], contest.key) is None or recommendation.is_certain
+    slow_names = []
+    leads = {}
+    for name, line in best_by_method.items():
+        against_baseline = judge_speedup(line, contest.key)
+        verdict = judge_lines(contest.finishers[0], line, contest.key)
+        if has_winner and against_baseline and against_baseline.outcome == LOST:
+            slow_names.append(name)
+        elif verdict.wins:
+            leads[name] = verdict.lead
+    clauses = []
+    if leads:
+        verb = "takes" if len(leads) == 1 else "take"
+        ratios = describe_ratios(list(leads.values()))
+        clauses.append(f"{list_names(list(leads))} {verb} {ratios} as long as the fastest")
+    if slow_names:
+        clauses.append(f"{list_names(slow_names)} {'loses' if len(slow_names) == 1 else 'lose'} to {ONE_WORKER}")
+    return join_clauses(clauses)
+
+
+def _describe_winners(recommendations: Sequence[Recommendation]) -> str:
+    """Return who wins at which values of the swept settings."""
+    contests = [recommendation.contest for recommendation in recommendations]
+    regions: dict[str, list[Contest]] = {}
+    for recommendation in recommendations:
+        regions.setdefault(_name_winner(recommendation), []).append(recommendation.contest)
+    if len(regions) > MOST_WINNERS:
+        return f"the winner changes among the {len(contests)} cases tried"
+    clauses = []
+    for winner, region in regions.items():
+        claim = f"{winner} wins" if winner else "nothing clearly wins"
+        clauses.append(f"{claim} {describe_region(region, contests)}")
+    return join_clauses(clauses)
+
+
+def _name_winner(recommendation: Recommendation) -> str:
+    """Return the method that beats all others and one worker, or that one worker does; "" if nothing does."""
+    contest = recommendation.contest
+    if contest.result.is_led_by_baseline and contest.result.outcome == WON:
+        return ONE_WORKER
+    if not recommendation.is_certain or contest.unlike_rivals:
         return ""
-    condition = describe_condition(design, design.get_values(best.cell, design.condition_factors))
-    result = describe_result(table, best, TARGET)
-    return f"The fastest run is {design.name_method(best.cell)} {condition}, with {result}"
+    names = {_name_method(contest.design, line) for line in [contest.finishers[0], *contest.tied]}
+    return names.pop() if len(names) == 1 else contest.winner  # the variants of an algorithm may win together
+
+
+def _name_method(design: Design, line: Line) -> str:
+    return design.name_method(line.cell, without=[WORKERS])
+
+
+def _name_with_workers(design: Design, lines: Sequence[Line], conjunction: str = "or") -> str:
+    """Return words such as "ddp or gossip on 4 workers"."""
+    counts = sorted({line.cell.num_workers for line in lines})
+    workers = count_workers(counts[0]) if len(counts) == 1 else f"{counts[0]} to {counts[-1]} workers"
+    return f"{list_names([_name_method(design, line) for line in lines], conjunction)} on {workers}"
+
+
+def list_names(names: Sequence[str], conjunction: str = "and") -> str:
+    """Return names as a list in a sentence. The end of a long list is only counted.
+
+    >>> list_names(["ddp", "gossip"], "or"), list_names([50 * "a", 50 * "b", "c"])[50:]
+    ('ddp or gossip', ' and 2 others')
+    """
+    shown: list[str] = []
+    for name in names:
+        num_left = len(names) - len(shown)  # with this one; a single last name is never replaced by "1 others"
+        if shown and num_left > 1 and len(", ".join([*shown, name])) > LONGEST_LIST:
+            return join_words([*shown, f"{num_left} others"], conjunction)
+        shown.append(name)
+    return join_words(shown, conjunction)

@@ -1,78 +1,163 @@
-"""Says which runs would decide the open contests of a comparison, and about how long they take."""
+"""Finds the doubts about contests that are still open, each with the runs that would decide it."""
 
+import os
+import shlex
 from collections.abc import Iterator, Sequence
+from math import sqrt
+from pathlib import Path
 
 from harness.compare.ranking.best_baseline import TUNED
-from harness.compare.ranking.lines import Line
+from harness.compare.ranking.lines import TARGET, Line
 from harness.compare.ranking.rows import Table
-from harness.compare.text.sentences import deciding_sentence, describe_wait
-from harness.compare.verdict.contests import KINDS, Contest, list_races, list_reported_contests
-from harness.compare.verdict.duels import is_baseline_gone, judge_stopped_baseline
+from harness.compare.text.conclusion import list_names
+from harness.compare.text.doubts import FEW_SEEDS, MINOR, MISSED_TARGET, POOR_WINNER, Doubt
+from harness.compare.text.sentences import (
+    ONE_WORKER,
+    describe_longer_run,
+    describe_wait,
+    doubt_predictions,
+)
+from harness.compare.verdict.contests import KINDS, Contest
+from harness.compare.verdict.duels import THROUGHPUT, is_baseline_gone, judge_stopped_baseline
 from harness.compare.verdict.more_seeds import count_needed_seeds, plan_more_seeds
+from harness.compare.verdict.recommendations import find_main_recommendation, list_recommendations
+from harness.compare.verdict.undecided import Undecided
 from harness.environment.sizes import MOST_SEEDS
 from harness.records.trend import Trend
+from harness.settings.folders import shown
 from harness.terminal.calls import choose_wording
+from harness.terminal.commands import typed
 
+LABEL = "to decide"
 COMMANDS = 3  # the most commands for longer runs per clock; the notes below the tables list the others
+FAR_ABOVE = 1.5  # a final loss is far above another from this factor on
 
 
-def list_deciding_steps(ranked: Sequence[Table]) -> Iterator[str]:
-    """Yield what would decide the contests of some tables: first longer runs, and then seeds for both clocks."""
+def list_open_questions(ranked: Sequence[Table]) -> Iterator[Doubt]:
+    """Yield the doubts about the contests of some tables. One command adds the seeds for all of them."""
     contests = []
     for table in ranked:
         for kind in KINDS:
-            stopped_early = list_races(table, kind)  # the cells that need a longer run
-            yield from map(deciding_sentence, stopped_early[:COMMANDS])
+            of_clock = [recommendation.contest for recommendation in list_recommendations(table, kind)]
+            yield from _doubt_final_loss(table, kind)
+            yield from _doubt_missed_target(of_clock)
+            for contest, race in list_urgent_races(table, kind):
+                stopped = f"{name_row(contest, race.line)} stopped too early to be ranked"
+                yield Doubt(MISSED_TARGET, LABEL, stopped, *describe_longer_run(race))
             # If no cell has held the target, a contest's `key` is the throughput. No runs are suggested for that.
-            contests += [contest for contest in list_reported_contests(table, kind) if contest.key == table.key]
-    yield from filter(None, [_ask_for_better_baseline(contests), _ask_for_seeds(contests)])
+            contests += [contest for contest in of_clock if contest.key == table.key]
+    yield from _doubt_baseline(contests)
+    yield from _doubt_seeds(contests)
+    yield from _doubt_predictions(contests)
 
 
-def _ask_for_seeds(contests: Sequence[Contest]) -> str:
-    """Return a sentence on how many seeds the undecided contests need, with the command; "" if none needs any."""
+def list_urgent_races(table: Table, kind: str) -> list[tuple[Contest, Undecided]]:
+    """Return the first cells that stopped too early and could change a recommendation, with their contests."""
+    races = {}
+    for recommendation in list_recommendations(table, kind):
+        for race in recommendation.contest.races:
+            races[id(race.line.cell)] = recommendation.contest, race
+    return list(races.values())[:COMMANDS]
+
+
+def name_row(contest: Contest, line: Line | None) -> str:
+    """Return a competitor's method, with its workers if the contest has several numbers. None is the baseline."""
+    if line is None:
+        return ONE_WORKER
+    name = contest.design.name_method(line.cell)
+    if len({other.cell.num_workers for other in contest.lines}) == 1:
+        return name
+    return f"{name} on {contest.design.name_value('hardware.num_workers', line.cell.num_workers)}"
+
+
+def describe_open_duels(contests: Sequence[Contest]) -> str:
+    """Return whom the seeds do not separate, in the last of some contests that needs more of them."""
+    contest = next(contest for contest in reversed(contests) if contest.result.seeds_needed)
+    duels = [duel for duel in contest.result.open_duels if duel.verdict and duel.verdict.seeds_needed]
+    runs = "one seed" if all(duel.verdict and duel.verdict.has_one_seed for duel in duels) else "these seeds"
+    rivals = list_names([name_row(contest, duel.rival) for duel in duels])
+    place = f" at {contest.design.name_condition(contest.condition)}" if contest.condition else ""
+    return f"{runs} cannot separate {name_row(contest, contest.result.first)} from {rivals}{place}"
+
+
+def _doubt_seeds(contests: Sequence[Contest]) -> Iterator[Doubt]:
     num_seeds = count_needed_seeds(contests)
     if not num_seeds:
-        return ""
-    verdicts = []  # of the duels that keep a leader from winning
-    for contest in contests:
-        verdicts += [duel.verdict for duel in contest.result.open_duels if duel.verdict]
-    if all(verdict.has_one_seed for verdict in verdicts if verdict.seeds_needed):
-        sentence = f"one seed does not decide this, so run {num_seeds}"
-    elif num_seeds == MOST_SEEDS:  # the estimate is capped at this number
-        sentence = f"at least {num_seeds} seeds in all are needed"
-    else:
-        sentence = f"about {num_seeds} seeds in all are needed"
+        return
     command, wait_s, settings = plan_more_seeds(contests)
-    if command:
-        command = choose_wording(command, "sweep", settings)  # a caller in Python gets a call of `sweep` instead
-    sentence += describe_wait(wait_s)
+    about = "at least" if num_seeds == MOST_SEEDS else "about"  # the estimate is capped at this number
+    fix = f"run {about} {num_seeds} seeds in all{describe_wait(wait_s)}"
     if contests[0].lines[0].cell.first_run.is_retargeted:  # the comparison uses another target than the runs had
-        sentence += ", and then name this target again"
-    return f"{sentence}: {command}" if command else sentence
+        fix += ", and then name this target again"
+    real_first = sorted(contests, key=lambda contest: contest.lines[0].cell.kind == "real")
+    command = command and choose_wording(command, "sweep", settings)  # a caller in Python gets a call of `sweep`
+    yield Doubt(FEW_SEEDS, LABEL, describe_open_duels(real_first), fix, command)
 
 
-def _ask_for_better_baseline(contests: Sequence[Contest]) -> str:
-    """Return advice if a contest is open because its sequential baseline stopped too early or is gone; else ""."""
+def _doubt_final_loss(table: Table, kind: str) -> Iterator[Doubt]:
+    """Yield a doubt if the winner at a target that the table has chosen ends with a much higher loss than a rival."""
+    main = find_main_recommendation(table, kind)
+    if main is None or main.contest.key != TARGET or not table.target.is_on_training_loss:
+        return
+    winner = main.lines[0]
+    losses = [(line.final_loss, line) for line in main.contest.lines if line.final_loss and not line.is_invalid]
+    if not winner.final_loss or not losses:
+        return
+    lowest, best = min(losses, key=lambda pair: pair[0])
+    if lowest < 0 or winner.final_loss < FAR_ABOVE * lowest:
+        return
+    names = name_row(main.contest, winner), name_row(main.contest, best)
+    sentence = f"{names[0]} ends with a loss of {winner.final_loss:.3g}, and {names[1]} with {lowest:.3g}"
+    level = f"{sqrt(lowest * winner.final_loss):.3g}"
+    folder = os.path.commonpath([run.directory.absolute() for run in table.runs])
+    command = f"{typed('compare')} {shlex.quote(shown(Path(folder)))} --target {level}"
+    command = choose_wording(command, "compare", keywords=f"target={level}")
+    yield Doubt(POOR_WINNER, "final loss", sentence, "compare them at a harder target", command)
+
+
+def _doubt_missed_target(contests: Sequence[Contest]) -> Iterator[Doubt]:
+    """Yield the advice of the run that came closest, if no cell of a clock has held the target."""
+    if not contests or contests[0].key != THROUGHPUT:
+        return
+    contest = min(contests, key=lambda contest: contest.lines[0].rank)
+    for run in contest.lines[0].cell.runs:
+        if advice := run.summary.get("target/advice"):
+            sentence, _, fix = advice.partition(": ")
+            yield Doubt(MISSED_TARGET, "missed", f"with {name_row(contest, contest.lines[0])}, {sentence}", fix)
+            return
+
+
+def _doubt_predictions(contests: Sequence[Contest]) -> Iterator[Doubt]:
+    for contest in contests:
+        for rival in contest.finishers[1:]:  # the first finisher is the leader
+            verdict = contest.judge_against(rival)
+            if verdict.wins and doubt_predictions(contest.finishers[0], rival, verdict.lead.value):
+                yield Doubt(MINOR, "predicted", "some of these leads may lie within the error of the predictions")
+                return
+
+
+def _doubt_baseline(contests: Sequence[Contest]) -> Iterator[Doubt]:
+    """Yield a doubt if a contest is open because its sequential baseline stopped too early or is gone."""
     for contest in contests:
         # In a duel, no `rival` means the baseline, and no `verdict` means that it has no time, but has not lost.
         if any(duel.rival is None and duel.verdict is None for duel in contest.result.duels):
-            return _advise_on_baseline(contest.finishers[0])
-    return ""
+            yield Doubt(MISSED_TARGET, LABEL, *_advise_on_baseline(contest.finishers[0]))
+            return
 
 
-def _advise_on_baseline(leader: Line) -> str:
+def _advise_on_baseline(leader: Line) -> tuple[str, str]:
     """Return why the baseline of a leader has no time to the target, and what would give it one."""
     if is_baseline_gone(leader):
-        return "the baseline's curve is missing: compare these runs where they were made, or copy their whole runs_dir"
+        fix = "compare these runs where they were made, or copy their whole runs_dir"
+        return "the baseline's curve is missing", fix
     trend = judge_stopped_baseline(leader)
     if trend == Trend.PROMISING:
         fix = "repeat the runs with a larger budget, such as budget.epochs=null budget.until_target=true"
-        return f"the baseline stopped before the leader reached the target, so it has not lost: {fix}"
-    target = leader.cell.first_run.target
+        return "the baseline stopped before the leader reached the target, so it has not lost", fix
+    metric = leader.cell.first_run.target.metric
     fix = "repeat the runs with baseline=tuned, for a better learning rate"
     if any(leader.cell.values(TUNED)):  # the baseline is tuned already
         fix = "choose an easier target with twinclock compare --target"
     if trend == Trend.SLOW:
-        slow = f"the baseline's {target.metric} fell too slowly to say when it meets the target"
-        return f"{slow}: {fix}, or raise the budget"
-    return f"the baseline's {target.metric} did not improve steadily in the second half of its run: {fix}"
+        return f"the baseline's {metric} fell too slowly to say when it meets the target", f"{fix}, or raise the budget"
+    return f"the baseline's {metric} did not improve steadily in the second half of its run", fix

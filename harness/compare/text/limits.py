@@ -7,10 +7,9 @@ from collections.abc import Iterator
 
 from harness.compare.ranking.lines import EPOCH, STEP, TARGET, Line
 from harness.compare.ranking.rows import Table
-from harness.compare.ranking.sweeps import Series, Sweep
+from harness.compare.ranking.sweeps import Series, Sweep, find_sweeps
 from harness.compare.reading.settings import WORKERS
 from harness.compare.text.losses import NOTABLE, explain_loss, explain_scaling
-from harness.compare.text.optimum import find_main_sweep
 from harness.compare.text.sentences import factor, join_words
 from harness.compare.verdict.contests import Contest, hold_main_contest, list_races
 from harness.compare.verdict.duels import collect_times, is_slowdown, judge_lines
@@ -18,6 +17,17 @@ from harness.compare.verdict.duels import collect_times, is_slowdown, judge_line
 MOST = 2  # the most sentences on the best series
 EXPLAINED = 5  # the rivals of the best series get a sentence each only if there are at most this many series in all
 LISTED = 4  # the most numbers of workers that a sentence lists
+
+
+def find_main_sweep(table: Table, kind: str) -> Sweep | None:
+    """Return the sweep over the numeric setting with the most values on one clock; None if it varies no number."""
+    for sweep in find_sweeps(table):
+        lengths = [len(series.lines) for series in sweep.series if series.kind == kind]  # their numbers of values
+        # A sweeper such as Optuna changes several settings at once, so each series may have only a single value.
+        is_varied = max(lengths, default=0) > 1 or (len(lengths) > 1 and sweep.is_scattered)
+        if sweep.design is table.design and is_varied:  # a sweep with another design spans several tables
+            return sweep
+    return None
 
 
 def describe_limits(table: Table, kind: str) -> list[str]:

@@ -1,41 +1,47 @@
-"""Writes the caveats of a comparison's runs, each once, with the rows that have it."""
+"""Makes doubts of the caveats of a comparison's runs. Each is stated once, with the rows that have it."""
 
 from collections.abc import Iterator, Sequence
 
 from harness.compare.grouping.design import Design, order_value
 from harness.compare.ranking.lines import Line
+from harness.compare.text.doubts import FEW_SEEDS, MINOR, MISSED_TARGET, UNFAIR_RATE, WRONG_TIME, Doubt
 from harness.compare.text.sentences import blank_details, counted, join_words
-from harness.compare.text.tuning import drop_advice_on_rate, list_jobs, offers_tuning, widen_tune_command
+from harness.compare.text.tuning import list_jobs, widen_tune_command
 from harness.terminal.caveats import Caveat
 from harness.terminal.speedup import FAIR
 
 # Labels by the kind of caveat. These two replace the usual ones, since a comparison has other lines labelled baseline.
 LABELS = {"short_baseline": "short baselines", "no_baseline": "no baseline"}
+# Ranks by the kind of caveat. Any other kind says that a time or a result may be wrong.
+RANKS = {"unfair": UNFAIR_RATE, "noisy_target": FEW_SEEDS}
+RANKS |= dict.fromkeys(("unsteady", "short_baseline", "no_baseline"), MISSED_TARGET)
+RANKS |= dict.fromkeys(("old_baseline", "machines", "autograd", "unpriced", "slow_data"), MINOR)
+RANKS |= dict.fromkeys(("uncompiled", "unlogged"), MINOR)
 LISTED = 3  # the most values of a setting by which rows are named
 
 
-def describe_run_caveats(lines: Sequence[Line]) -> Iterator[tuple[str, str]]:
-    """Yield a label and a sentence for each caveat. If several rows have the same one, the first row's is quoted."""
+def describe_run_caveats(lines: Sequence[Line]) -> Iterator[Doubt]:
+    """Yield a doubt for each caveat. If several rows have the same one, the first row's is quoted."""
     groups: dict[tuple[str, str], list[tuple[Line, Caveat]]] = {}
     for line in lines:
         for caveat in line.caveats:
             groups.setdefault(identify_caveat(caveat), []).append((line, caveat))
     design = Design([line.cell for line in lines])
     runs = [run for line in lines for run in line.cell.runs]
-    leaves_rates_to_tuning = offers_tuning(runs)
     for group in groups.values():
         first, caveat = max(group, key=lambda pair: FAIR in pair[1].fix)  # an earlier release's job may lack a command
         affected = {id(line): line for line, _ in group}  # each line once, even if it has the caveat several times
         rows = _name_rows(list(affected.values()), lines, design)
-        if caveat.traits.mark:  # the sign that the ranking puts beside the affected numbers
-            rows += f" ({caveat.traits.mark})"
         if any(other.sentence != caveat.sentence for _, other in group):
             rows += ", for example"
-        if leaves_rates_to_tuning and not caveat.fix.startswith(FAIR):
-            caveat = caveat._replace(fix=drop_advice_on_rate(caveat.fix))
-        text = widen_tune_command(caveat.text, list_jobs(first.cell.first_run, runs))
         is_of_table = caveat.kind in ("speed_change", "machines")  # these concern the whole table, so name no rows
-        yield LABELS.get(caveat.kind, caveat.traits.label), text if is_of_table else f"in {rows}, {text}"
+        sentence = caveat.sentence if is_of_table else f"in {rows}, {caveat.sentence}"
+        doubt = Doubt(RANKS.get(caveat.kind, WRONG_TIME), LABELS.get(caveat.kind, caveat.traits.label), sentence)
+        if caveat.fix.startswith(FAIR):
+            command = widen_tune_command(caveat.fix.removeprefix(FAIR), list_jobs(first.cell.first_run, runs))
+            yield doubt._replace(rank=UNFAIR_RATE, fix="tune the rates for a fair comparison", command=command)
+        else:
+            yield doubt._replace(fix=caveat.fix)
 
 
 def identify_caveat(caveat: Caveat) -> tuple[str, str]:

@@ -9,19 +9,20 @@ from harness.compare.ranking.lines import Line
 from harness.compare.ranking.rows import Row, Table
 from harness.compare.text.partners import described, name_algorithm, name_hardware, workers
 from harness.compare.verdict.decisions import Choice, Winner
-from harness.compare.verdict.duels import judge_lines
+from harness.compare.verdict.duels import is_baseline_gone, judge_lines, judge_stopped_baseline
 from harness.compare.verdict.judge import TIED
 from harness.compare.verdict.undecided import Undecided
 from harness.records.accuracy import signed
+from harness.records.trend import Trend
 from harness.target import NOISE
 from harness.terminal.calls import describe_call, is_python_caller
 from harness.terminal.caveats import TIME
 from harness.terminal.numbers import format_estimate, format_ratio
 from harness.terminal.summary import seconds, written
 
-SEQUENTIAL = "sequential training"  # the name of the baseline as a competitor
-ONE_WORKER = "one worker"  # the same where it is compared with methods that have several
+ONE_WORKER = "one worker"  # the name of the sequential baseline as a competitor
 PRECISE = 1.05  # a ratio gets three digits if the ends of its interval are within this factor of it
+_ENDS = {Trend.PROMISING: "stopped too early", Trend.SLOW: "learned too slowly", Trend.STALLED: "stalled"}
 _TIMED_STEP = "timed_as/predicted_step_s"  # the predicted step of the large model by which a run is timed
 _WORST = "predicted/step_error_frac_max"  # a bound on the size of the error, of either sign, of most predicted steps
 
@@ -74,7 +75,7 @@ def counted(number: int, noun: str) -> str:
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
-def join_words(words: Sequence[str]) -> str:
+def join_words(words: Sequence[str], conjunction: str = "and") -> str:
     """Return words as a list in a sentence.
 
     >>> join_words(["2", "4", "8"])
@@ -82,7 +83,7 @@ def join_words(words: Sequence[str]) -> str:
     """
     if len(words) < 2:
         return "".join(words)
-    return f"{', '.join(words[:-1])} and {words[-1]}"
+    return f"{', '.join(words[:-1])} {conjunction} {words[-1]}"
 
 
 def join_clauses(clauses: Sequence[str]) -> str:
@@ -118,6 +119,13 @@ def describe_rate(line: Line, unit: str) -> str:
     if unit == "batches":
         phrase += " if each rank adds a batch to a step (--scaling weak)"
     return phrase
+
+
+def describe_unranked_baseline(line: Line) -> str:
+    """Return why the baseline of a cell has no time to the target, as a predicate such as "stalled"."""
+    if is_baseline_gone(line):
+        return "has no stored curve"
+    return _ENDS[judge_stopped_baseline(line)]
 
 
 def winner_sentence(won: Winner) -> str:
@@ -169,6 +177,11 @@ def doubt_predictions(leader: Line, runner_up: Line, lead: float) -> str:
 
 def deciding_sentence(race: Undecided) -> str:
     """Return how to find out whether a cell that stopped early beats the leader, ending with a command to copy."""
+    return ": ".join(filter(None, describe_longer_run(race)))
+
+
+def describe_longer_run(race: Undecided) -> tuple[str, str]:
+    """Return how to find out whether a cell that stopped early beats the leader, and the command if it is known."""
     command = race.command
     if command and is_python_caller():
         command = f"for {described(race.line.cell)}, {describe_call('run', race.settings)}"
@@ -178,9 +191,11 @@ def deciding_sentence(race: Undecided) -> str:
     if is_python_caller():
         with_target = with_target.replace("--target ", "target=")
     if command:
-        return f"run this{describe_wait(race.wait_s)}, and compare its folder too{with_target}: {command}"
+        return f"run this{describe_wait(race.wait_s)}, and compare its folder too{with_target}", command
     repetition = f"repeat {described(race.line.cell)} with {' '.join(race.settings)}"
-    return f"{repetition}, and compare{with_target}" if with_target else repetition
+    if with_target:
+        repetition += f", and compare{with_target}"
+    return repetition, ""
 
 
 def rough_sentence(table: Table) -> str:
@@ -199,7 +214,7 @@ def rough_sentence(table: Table) -> str:
     width = max(run.summary.get("target/uncertainty_frac", 0.0) - run.summary.get(NOISE, 0.0) for run in runs)
     whose = counted(len(rough), "row") if rough else "the baseline"
     return (
-        f"the time to the target of {whose} (~) is interpolated between evaluations that are up to {width:.0%} of it "
+        f"the time to the target of {whose} is interpolated between evaluations that are up to {width:.0%} of it "
         "apart, so smaller differences mean little: new runs with this target locate it by target.resolution"
     )
 

@@ -12,7 +12,6 @@ from harness.compare.text.partners import name_algorithm
 from harness.compare.verdict.decisions import Choice, choices
 from harness.compare.verdict.repeating import repeat_with_twin
 from harness.records.accuracy import signed
-from harness.terminal.commands import typed
 
 FAR = 0.1  # most twins have a smaller error if the calibration is sound
 _ONE_WORKER = "a twin with one worker only repeats the time that it has measured, so compare runs with more workers"
@@ -51,22 +50,20 @@ def describe_typical_error(table: Table) -> str:
     if not errors:
         return f"The simulator is {_describe_accuracy(table)}"
     if len(errors) == 1:
-        return f"The simulated {quantity} is off by {signed(errors[0].signed)}{suggest_calibration(table)}"
+        return f"The simulated {quantity} is off by {signed(errors[0].signed)}"
     typical = signed(median(abs(error.signed) for error in errors)).removeprefix("+")
-    return f"The simulated {quantity}s are off by {typical} in the median{suggest_calibration(table)}"
+    return f"The simulated {quantity}s are off by {typical} in the median"
 
 
-def suggest_calibration(table: Table) -> str:
-    """Return a clause with the command that calibrates again, if at least half of the twins are far off; else "".
+def needs_calibration(table: Table) -> bool:
+    """Return whether at least half of the twins are far off.
 
-    Only twins that have timed their step count, since the others do not use the calibration that this command stores.
+    Only twins that have timed their step count, since the others do not use the stored calibration.
     """
     twins = [row for row in list_true_twins(table) if row.last_cell.values("measured/step_s")]
     errors = _list_main_errors(table, twins)
     num_far = sum(abs(error.signed) > FAR and not error.is_within_noise for error in errors)
-    if not errors or 2 * num_far < len(errors):
-        return ""
-    return f": run `{typed('calibrate')}` on that machine while it is idle, and start a new sweep"
+    return bool(errors) and 2 * num_far >= len(errors)
 
 
 def _list_main_errors(table: Table, twins: Sequence[Row]) -> list[Error]:

@@ -23,7 +23,7 @@ from harness.compare.reading.runs import Skipped
 from harness.compare.text.answer import headlines
 from harness.compare.text.caveats import caveats
 from harness.compare.text.columns import EPOCH_TIME, HEADERS, LOSS, SPEEDUP_ERRORS, lay_out_ranking
-from harness.compare.text.deciding import COMMANDS
+from harness.compare.text.deciding import list_urgent_races
 from harness.compare.text.error_tables import KEYS, LINE_LABEL, lay_out_causes, lay_out_errors
 from harness.compare.text.partners import alone, versions
 from harness.compare.text.sentences import choice_sentence, coverage_sentence, deciding_sentence
@@ -127,8 +127,10 @@ def lay_out_winners(table: Table) -> Grid | None:
 def conclusions(table: Table) -> Iterator[str]:
     """Yield the notes below a table: the simulator's choices, and the runs that could not be compared."""
     for kind in KINDS:
-        for race in list_races(table, kind)[COMMANDS:]:  # `caveats` has already given the first commands
-            yield f"to decide: {deciding_sentence(race)}"
+        urgent = {id(race.line.cell) for _, race in list_urgent_races(table, kind)}  # these are among the doubts
+        for race in list_races(table, kind):
+            if id(race.line.cell) not in urgent:
+                yield f"to decide: {deciding_sentence(race)}"
     for choice in choices(table):
         yield choice_sentence(choice)
     yield from coverage_sentence(table.rows)

@@ -4,60 +4,27 @@ One rate is too low for workers that average their steps, and may be too high fo
 would contradict itself, and a changed rate would reach the baseline too.
 """
 
-import re
 import shlex
 from collections.abc import Sequence
 
 from harness.compare.reading.run import Run
 from harness.compare.verdict.repeating import read_hydra_command
 from harness.terminal.calls import CHOSEN_BY_TUNING
-from harness.terminal.caveats import WARNING
-from harness.terminal.speedup import FAIR
 
 COMMAND = "speedup/tune_command"  # the key in `summary.json` of the command that tunes one run
-RATE = "algorithm.learning_rate"
 
 
-def offers_tuning(runs: Sequence[Run]) -> bool:
-    """Return whether some runs are the jobs of one sweep, and the warning of one has the command that tunes it."""
-    if not runs or len(list_jobs(runs[0], runs)) < len(runs):
-        return False
-    return any(FAIR in (run.summary.get(WARNING) or "") for run in runs)
-
-
-def drop_advice_on_rate(advice: str) -> str:
-    """Return a job's advice without its suggestions to raise or lower the learning rate.
-
-    >>> drop_advice_on_rate("try algorithm.learning_rate=0.025")
-    ''
-    >>> drop_advice_on_rate("eval/loss was 0.9 at best: try algorithm.learning_rate=0.025, or set another target.value")
-    'eval/loss was 0.9 at best: set another target.value'
-    """
-    # Runs store their advice only as text. Each of its clauses is followed by a sign, such as ": " or ", or ".
-    remaining = ""
-    sign = ""
-    for clause, next_sign in re.findall(r"(.+?)(: |; |, or |$)", advice):
-        if RATE not in clause:
-            remaining += sign + clause
-            sign = next_sign
-    return remaining
-
-
-def widen_tune_command(warning: str, runs: Sequence[Run]) -> str:
-    """Return a job's warning, in which the command that tunes the job is replaced by one for all these runs."""
-    commands = [run.summary[COMMAND] for run in runs if COMMAND in run.summary]
-    quoted = [command for command in commands if command in warning]
-    if not quoted:
-        return warning
-    # One command may be the beginning of another, so replace the longest that the warning quotes.
-    command = max(quoted, key=len)
+def widen_tune_command(command: str, runs: Sequence[Run]) -> str:
+    """Return one command that tunes all these jobs, given that of one of them. A call in Python stays as it is."""
+    if command not in [run.summary.get(COMMAND) for run in runs]:
+        return command
     by_job = []
     for run in runs:
         if run.has_blown_up:  # it has no command, and needs another rate most of all
             by_job.append(_adapt_command(command, run))
         elif COMMAND in run.summary:
             by_job.append(run.summary[COMMAND])
-    return warning.replace(command, join_commands(by_job))
+    return join_commands(by_job)
 
 
 def _adapt_command(command: str, run: Run) -> str:

@@ -74,7 +74,7 @@ def test_stored_runs_with_numbers_as_tags_and_names_get_their_dashboard(tmp_path
     config = tracked(tmp_path, tags=["paper", 2026], project=7, group=1.5, name=3, notes=True)
     for workers in (1, 2):
         write_run(tmp_path / str(workers), workers=workers, config=config)
-    assert "workspace of 2 runs" in "\n".join(end_with_workspace(tmp_path))
+    assert "workspace of 2 runs" in "\n".join(dashboard([str(tmp_path)]))
 
 
 def test_a_dashboard_shows_the_curves_of_all_runs_and_compares_those_that_finished(tmp_path):
@@ -103,7 +103,7 @@ def test_a_dashboard_of_failed_runs_has_no_comparison(tmp_path):
 def test_the_conclusion_the_figures_and_the_table_of_the_report_follow_the_curves(tmp_path):
     sweep = write_sweep(tmp_path, {0.1: [2, 3], 0.2: [1, 2]}, tracked(tmp_path))
     said = [*end_with_workspace(sweep)]
-    assert [line.split()[0] for line in said] == ["dashboard", "to"]
+    assert [line.split()[0] for line in said] == ["to"]
     runs, _ = read_runs([sweep])
     (table,) = tables(runs)
     run_set, sections = saved(tmp_path)

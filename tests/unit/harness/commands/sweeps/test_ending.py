@@ -19,7 +19,7 @@ def test_separate_runs_get_the_best_baseline(tmp_path: Path, capsys: pytest.Capt
     assert [record.summary()["speedup/time_to_target"] for record in records] == pytest.approx([against_best] * 2)
     printed = capsys.readouterr().out
     assert "replace those in the files of 1 run" in printed
-    assert "ranking of" in printed and not (tmp_path / "report.html").exists()
+    assert "conclusion" in printed and not (tmp_path / "report.html").exists()
 
 
 def test_a_runs_dir_has_its_queued_sweeps(tmp_path: Path) -> None:

@@ -4,14 +4,12 @@ import json
 from pathlib import Path
 
 import pytest
-from rich.console import Console
+from planted_sweeps import print_ending
 from trained_runs import curve, write_trained
 
 import twinclock
 from harness.compare.grouping.machines import is_another_machine
 from harness.compare.reading.run import Run
-from harness.compare.reading.runs import read_runs
-from harness.compare.text.brief import show_briefly
 from harness.settings.composing import composed
 
 DATA_SHEET = {"hardware": {"compute": {"flops_per_s": {"float32": 1.6e11}}}}
@@ -70,10 +68,10 @@ def test_a_sweep_beside_another_machine_ends_with_its_command_for_the_true_twin(
     write_trained(tmp_path / "simulated", "a", curve(2), config=DATA_SHEET, workers=simulated_workers)
     typed = ["-m", "hardware=numa2,sim_numa2", "hardware.network.latency_s=1", "seed=0", "hydra.sweep.dir=here"]
     (tmp_path / "sweep.json").write_text(json.dumps({"arguments": typed}))
-    show_briefly(*read_runs([tmp_path]), Console())
-    (line,) = [line for line in capsys.readouterr().out.splitlines() if line.startswith("another machine: ")]
-    assert "sim_numa2 is a model of another machine" in line
-    assert line.endswith("twinclock run -m seed=0 hardware=numa2,sim_here hardware.memory.sockets=2")
+    print_ending(tmp_path)
+    printed = capsys.readouterr().out
+    assert "doubt       sim_numa2 is a model of another machine" in printed
+    assert "next        twinclock run -m seed=0 hardware=numa2,sim_here hardware.memory.sockets=2\n" in printed
 
 
 def test_beside_another_machine_only_the_true_twin_counts_in_the_error(tmp_path):

@@ -46,7 +46,7 @@ def test_a_faster_epoch_that_learns_less_does_not_win_in_any_output(tmp_path, ca
     add(tmp_path, "diloco", 0.5, 7.5, baseline=baseline)
     title, conclusion, table = read_table(tmp_path)
     assert title.endswith(f"train/loss <= 0.5 (no target was set, so this is {DILOCOS_LEVEL})")
-    assert "ddp is the fastest" in conclusion
+    assert "use ddp on" in conclusion
     assert table["algorithm"].tolist() == ["ddp", "diloco"]
     assert table["simulated_outcome"].tolist() == ["won", "lost"]
     assert table["target_reason"][0] in title
@@ -105,7 +105,7 @@ def test_a_fast_row_that_learns_almost_as_much_wins(tmp_path, needs):
     add(tmp_path, "all_reduce", 3.0, 10)
     add(tmp_path, "ddp", 3.3, 10)
     add(tmp_path, "local_sgd", 1.0, needs)
-    assert "local_sgd is the fastest" in read_table(tmp_path)[1]
+    assert "use local_sgd on" in read_table(tmp_path)[1]
 
 
 @pytest.mark.parametrize("trial", [{}, {"seed": 7}, {"kind": "real"}, {"hardware": "cpu"}], ids=str)

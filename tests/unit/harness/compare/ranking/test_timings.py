@@ -235,7 +235,7 @@ def test_a_table_says_which_row_it_cannot_believe(tmp_path, speedup, more, words
     write_timed(tmp_path / "run", 0.1, write_sequential(tmp_path, 0.1, config=ADAM), speedup, **more)
     doubt = dict(answer(read_table(tmp_path))).get("doubt", "")
     assert words in doubt and ("baseline=fresh" in doubt) == bool(words)
-    assert bool(re.search(r"\(\?\) +\d", print_table(tmp_path))) == bool(words)
+    assert bool(re.search(r"doubtful +\d", print_table(tmp_path))) == bool(words)
 
 
 def test_the_report_has_the_doubt_too(tmp_path):
@@ -265,14 +265,15 @@ def test_a_time_by_an_earlier_rule_has_a_mark_and_a_sentence(tmp_path):
     assert "^" not in print_table(tmp_path)
     write_trained(tmp_path / "old", "gossip", curve(3), target__earlier_rule=True)
     text = print_table(tmp_path)
-    assert "(^) 3" in text and "(^) 2" not in text and "an earlier release recorded" in text
+    assert text.count("3 virtual s earlier rule") == text.count("s earlier rule") == 1
+    assert "an earlier release recorded" in text
 
 
 def test_a_noisy_crossing_that_is_not_decided_has_that_mark_too(tmp_path):
     write_trained(tmp_path / "smooth", "ddp", curve(2), target__decided=False)
     write_trained(tmp_path / "noisy", "gossip", curve(3), target__decided=False, target__noise_frac=0.05)
     text = print_table(tmp_path)
-    assert "(^) 3" in text and "(^) 2" not in text
+    assert text.count("3 virtual s ended early") == text.count("s ended early") == 1
     assert "ended early: a run of 1 row ended just after the target" in text and "earlier" not in text
 
 
@@ -280,6 +281,6 @@ def test_a_baseline_that_ended_early_marks_the_speedups_and_no_time(tmp_path):
     baseline = write_baseline(tmp_path, "sgd", curve(4), target__decided=False, target__noise_frac=0.05)
     write_trained(tmp_path / "run", "ddp", curve(2), baseline)
     text = print_table(tmp_path)
-    assert re.search(r"sim_numa2 +2 virtual s +\(\^\) 2.00 =", text)
-    assert "a run of the baseline ended just after the target, so a larger budget may change the speedups" in text
+    assert re.search(r"sim_numa2 +2 virtual s +baseline ended early 2.00 =", text)
+    assert "a run of the baseline ended just after the target, so a larger budget may change these speedups" in text
     assert "earlier" not in text

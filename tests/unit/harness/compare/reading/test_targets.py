@@ -1,6 +1,7 @@
 """Targets on any metric, targets that are chosen afterwards, and crossings that are known only roughly."""
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -86,9 +87,8 @@ def test_probes_locate_an_overridden_target(tmp_path):
 def test_the_target_crossing_of_a_stored_run_is_marked_rough_in_every_output():
     old = Path(__file__).parents[4] / "compatibility/runs_of_version_0.1"
     comparison = twinclock.compare(old)
-    assert all(
-        part in text for part in ("in about 505 ms", "~505") for text in (repr(comparison), comparison.to_html())
-    )
+    assert re.search("505 +ms .*rough", repr(comparison))
+    assert all("in about 505 ms" in text for text in (repr(comparison), comparison.to_html()))
     row = comparison.to_dataframe().iloc[0]
     assert row["real_time_is_rough"] and row["real_time_uncertainty_frac"] == pytest.approx(0.8 / 3.45, rel=0.05)
     (table,) = tables(read_runs([old])[0])

@@ -82,8 +82,8 @@ def test_algorithms_give_bars_also_if_a_server_takes_a_workers_core(tmp_path):
 
 
 def test_the_table_marks_the_speedup_at_the_common_value_and_shows_that_value(comparison):
-    assert len(re.findall(r"\(\*\) ~?0\.20 = 2\.00 x 0\.10 +0\.667", repr(comparison))) == 2
-    assert "a speedup with * is taken at the best train/loss" in repr(comparison)
+    assert len(re.findall(r"missed.* 0\.20 = 2\.00 x 0\.10 +0\.667", repr(comparison))) == 2
+    assert "some speedups are taken at the best train/loss" in repr(comparison)
     row = comparison.to_dataframe().iloc[-1]
     assert (row["real_time_to_common_value_speedup"], row["real_common_value"]) == pytest.approx((0.2, 2 / 3))
 

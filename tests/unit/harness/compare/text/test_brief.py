@@ -1,81 +1,182 @@
-"""The end of a sweep is short, and says what is decided."""
+"""The end of a sweep is short, names what to use, and has only the doubt that matters most."""
 
-import math
 import re
+from itertools import product
 
-from planted_sweeps import EXACT, Study
+import pytest
+from planted_sweeps import EXACT, Study, print_ending
 from trained_runs import curve, write_baseline, write_trained
 
 from harness.commands.sweeps.saved import SavedJob, save_sweep
-from harness.compare.reading.runs import read_runs
-from harness.compare.text.brief import show_briefly
-from harness.terminal.console import Terminal
+from harness.records.record import Record
+from harness.target import Target
+from harness.terminal.caveats import Caveat, store_caveats_
+from harness.terminal.speedup import FAIR
 
 EPOCHS = {"hogwild": 2.1, "parameter_server": 2.2, "gossip": 2.25, "all_reduce": 3, "federated": 4, "fsdp": 6}
 EPOCHS["pipeline"] = 6.3
+LINES_ON_FILES = 4  # the report, the two commands of W&B and the count of the jobs, which these runs lack
+WORDS_ON_FILES = 10
 
 
-def test_six_families_on_both_clocks_get_five_sentences_and_one_command(tmp_path, monkeypatch, capsys):
-    monkeypatch.chdir(tmp_path)
+def write_both_clocks(folder):
     jobs = []
     for kind, epoch_s in (("real", 0.5), ("simulated", 0.625)):
         machine = {"kind": kind, **EXACT}
-        baseline = write_baseline(tmp_path, "sgd", curve(2), **machine)
+        baseline = write_baseline(folder, "sgd", curve(2), **machine)
         for name, needs in EPOCHS.items():
-            write_trained(tmp_path / f"six/{len(jobs)}", name, curve(needs, epoch_s), baseline, **machine)
+            write_trained(folder / str(len(jobs)), name, curve(needs, epoch_s), baseline, **machine)
             jobs.append(SavedJob([f"algorithm={name}", f"hardware={kind}"], str(len(jobs))))
-    save_sweep(tmp_path / "six", ["-m", f"algorithm={','.join(EPOCHS)}", "hardware=real,simulated"], jobs)
-    show_briefly(*read_runs(["six"]), Terminal())
+    save_sweep(folder, ["-m", f"algorithm={','.join(EPOCHS)}", "hardware=real,simulated"], jobs)
+
+
+def write_workers(folder):
+    """More than 4 workers need more samples. Two algorithms never beat one worker."""
+    study = Study(folder)
+    for workers, needs in ((4, 5), (8, 9), (16, 19)):
+        study.add("local_sgd", 1 / workers**0.5 / 2, needs=needs, workers=workers)
+        study.add("gossip", 1.02 / workers**0.5 / 2, needs=needs, workers=workers)
+        study.add("all_reduce", 1, needs=needs, workers=workers)
+        study.add("parameter_server", 2, needs=needs, workers=workers)
+
+
+def write_networks(folder):
+    study = Study(folder)
+    for bandwidth, ddp_s, local_s in ((1e5, 9, 3), (1e6, 4, 0.8), (1e7, 1, 0.5), (1e8, 0.25, 0.4)):
+        for workers in (2, 4):
+            study.add("ddp", 4 * ddp_s / workers, bandwidth=bandwidth, workers=workers)
+            study.add("local", 4 * local_s / workers, bandwidth=bandwidth, workers=workers)
+
+
+def write_grid(folder):
+    study = Study(folder)
+    for period in range(1, 5):
+        for rate in range(1, 5):
+            study.add("my_own_local_sgd", 0.5 + period * rate / 1000, typed={"period": period, "learning_rate": rate})
+
+
+def write_misses(folder):
+    study = Study(folder)
+    advice = "train/loss was still falling after 20 epochs: judging by its curve, budget.epochs=45 reaches the target"
+    for workers in (2, 4):
+        study.add("ddp", 0.01, needs=40, workers=workers, target__advice=advice)
+
+
+def write_problems(folder):
+    for width in range(8):
+        for name, needs in (("a", 2), ("b", 4)):
+            write_trained(folder / f"{name}{width}", name, curve(needs), config={"problem": {"width": width}})
+
+
+def write_all_warnings(folder):
+    write_workers(folder)
+    for file in folder.glob("*/summary.json"):
+        add_caveats(file.parent, [Caveat(kind, 40 * "word " + kind, 15 * "fix ") for kind in ("state", "unsteady")])
+
+
+def add_caveats(folder, caveats):
+    summary = dict(Record(folder).summary())
+    store_caveats_(summary, caveats)
+    Record(folder).finish(summary, "finished")
+
+
+def read_ending(folder, capsys):
+    print_ending(folder)
+    return capsys.readouterr().out.rpartition("\n\n")[2]
+
+
+@pytest.mark.parametrize(
+    "write",
+    [write_both_clocks, write_workers, write_networks, write_grid, write_misses, write_problems, write_all_warnings],
+)
+def test_at_most_12_lines_and_100_words_follow_the_table(tmp_path, capsys, write):
+    write(tmp_path)
+    ending = read_ending(tmp_path, capsys)
+    assert ending.startswith("conclusion  ") and "condition" not in ending
+    assert len(ending.splitlines()) + LINES_ON_FILES <= 12
+    assert len(re.sub("twinclock .*", "", ending).split()) + WORDS_ON_FILES <= 100
+
+
+def test_both_clocks_get_the_choice_the_error_and_one_command(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    write_both_clocks(tmp_path / "seven")
+    print_ending("seven")
     text = capsys.readouterr().out
     assert (
-        "conclusion: On numa2, hogwild, parameter_server and gossip are the fastest, "
-        "and one seed cannot separate them. They are 1.8x to 1.9x as fast as one worker. "
-        "all_reduce, federated, fsdp and pipeline take 1.4x to 3.0x as long as hogwild. "
-        "The simulator gives the same order. The simulated speedups are off by 20% in the median."
+        "conclusion On numa2, use hogwild, parameter_server or gossip on 2 workers: "
+        "they are 1.8x to 1.9x as fast as one worker, whose rate is not tuned. "
+        "all_reduce and federated take 1.4x to 1.9x as long as the fastest, and fsdp and pipeline lose to one worker. "
+        "The simulator gives the same order. The simulated speedups are off by 20% in the median. "
+        "doubt One seed cannot separate hogwild from parameter_server and gossip. Run about 5 seeds in all: "
+        "next twinclock run -m "
     ) in " ".join(text.split())
-    assert text.count("to decide") == 1 and "only_like=[0,1,2,7,8,9]" in text
-    assert sum(math.ceil(len(line) / 120) or 1 for line in text.splitlines()) <= 25  # notes and files come on top
+    assert "only_like=[0,1,2,7,8,9]" in text
     assert re.search(r"^1 hogwild .* 1.05 s +1.90 = 2.00 x 0.95 +1.31 +\+25% +1.52 +-20%", text, re.M), text
 
 
-def test_the_methods_are_compared_also_where_one_worker_beats_them_all(tmp_path):
-    study = Study(tmp_path)
-    for bandwidth, epoch_s in ((1e6, 12.0), (1e7, 4.0)):
-        study.add("ddp", epoch_s, bandwidth=bandwidth)
-        study.add("local", 2.0, bandwidth=bandwidth)
-    assert study.conclude() == (
-        "On sim_numa2, local is 2.00x to 6.00x as fast as ddp under both conditions.\n"
-        "One worker is 2.00x as fast as the best method under both conditions."
+def test_a_sweep_over_workers_says_how_many_to_use_and_why(tmp_path):
+    write_workers(tmp_path)
+    assert Study(tmp_path).conclude() == (
+        "On sim_numa2, use local_sgd or gossip on 4 workers: "
+        "they are 1.6x as fast as one worker, whose rate is not tuned.\n"
+        "More workers show no gain, since each sample teaches less.\n"
+        "all_reduce and parameter_server lose to one worker."
     )
 
 
-def test_no_run_is_called_the_fastest_for_a_lead_that_the_judge_does_not_confirm(tmp_path):
+def test_more_workers_that_miss_the_target_with_enough_samples_lack_efficiency(tmp_path):
     study = Study(tmp_path)
-    for bandwidth, epoch_s in ((1e9, 0.501), (1e10, 0.5)):
-        for slowness, name in enumerate("abcdef", start=1):
-            study.add(name, slowness * epoch_s, bandwidth=bandwidth)
-    assert "a is 4.00x as fast as the best of the 3 other methods" in study.conclude()
-    assert "fastest run" not in study.conclude()
+    study.add("ddp", 0.25, workers=4)
+    study.add("ddp", 0.2, needs=40, workers=8)
+    assert study.conclude().endswith("More workers miss the target, since each sample teaches less.")
 
 
-def test_two_slower_methods_that_cross_get_a_sentence(tmp_path):
+def test_of_two_numbers_of_workers_that_tie_the_smaller_is_recommended(tmp_path):
     study = Study(tmp_path)
-    for bandwidth, gossip_s in ((1e6, 2.0), (1e7, 0.5)):
-        for name, epoch_s in (("local", 0.25), ("ddp", 1.0), ("gossip", gossip_s)):
-            study.add(name, epoch_s, bandwidth=bandwidth)
-    assert "ddp is 2.00x as fast as gossip at bandwidth=1 MB/s, and gossip is 2.00x as fast at" in study.conclude()
+    for workers, epoch_s in ((2, 0.5), (4, 0.25), (8, 0.249)):
+        study.add("ddp", epoch_s, workers=workers)
+    assert "use ddp on 4 workers" in study.conclude()
+    assert study.conclude().endswith("More workers show no gain, since the throughput grows too little.")
+
+
+def test_a_sweep_over_networks_says_where_the_winner_changes(tmp_path):
+    write_networks(tmp_path)
+    assert Study(tmp_path).conclude().splitlines()[-1] == (
+        "One worker wins at bandwidth=100 kB/s, local wins from bandwidth=1 MB/s to bandwidth=10 MB/s, "
+        "and ddp wins at bandwidth=100 MB/s."
+    )
 
 
 def test_one_worker_has_not_beaten_a_setting_that_stopped_too_early(tmp_path):
     study = Study(tmp_path)
     study.add("local", 2.0, typed={"period": 1})
     study.add("local", 0.1, needs=40, typed={"period": 4})
-    assert study.conclude().endswith("too early to be ranked.\nThe best setting loses to sequential training.")
+    assert "nothing" not in study.conclude() and "the fastest so far" in study.conclude()
 
 
-def test_a_rival_is_not_named_under_a_condition_that_it_lacks(tmp_path):
+def test_a_missed_target_has_the_advice_of_the_closest_run(tmp_path, capsys):
+    write_misses(tmp_path)
+    assert "next        judging by its curve, budget.epochs=45 reaches the target\n" in read_ending(tmp_path, capsys)
+
+
+def test_a_wrong_time_goes_before_an_unfair_rate_and_that_before_the_seeds(tmp_path, capsys):
     study = Study(tmp_path)
-    for bandwidth, names in ((1e9, "abcd"), (1e10, "abce")):
-        for slowness, name in enumerate(names, start=1):
-            study.add(name, slowness * 0.5, bandwidth=bandwidth)
-    assert "a is 3.00x as fast as the best of the other methods under both conditions" in study.conclude()
+    names = ("ddp", "mine", "gossip")
+    folders = [study.add(name, 0.5, seed=seed, needs=2 + seed * len(name) / 4) for name, seed in product(names, (0, 1))]
+    assert "doubt       These seeds cannot separate" in read_ending(tmp_path, capsys)
+    add_caveats(folders[0], [Caveat("unfair", "the rate is too low", f"{FAIR}twinclock tune algorithm=ddp")])
+    assert "next        twinclock tune algorithm=ddp\ndetails     1 more doubt: " in read_ending(tmp_path, capsys)
+    add_caveats(folders[-1], [Caveat("miscounted", "samples are missing", "observe them")])
+    assert "next        observe them\ndetails     2 more doubts: " in read_ending(tmp_path, capsys)
+
+
+def test_a_winner_that_ends_far_above_the_best_loss_gets_a_harder_target(tmp_path, capsys):
+    none = Target(None)
+    for name, epoch_s, final in (("quick", 0.01, 0.6), ("thorough", 1.0, 0.15)):
+        rows = curve(2, epoch_s)
+        for row in rows:
+            row["train/loss"] = final + (2 - final) / (1 + row["progress/epoch"]) ** 4
+        write_trained(tmp_path / name, name, rows, target=none)
+    ending = read_ending(tmp_path, capsys)
+    assert "use quick on" in ending and "quick ends with a loss of 0.6, and thorough with 0.15." in ending
+    assert re.search("next +twinclock compare .* --target 0.3\n", ending)

@@ -24,4 +24,4 @@ def test_a_mark_stands_apart_from_its_number_and_keeps_the_columns_aligned(tmp_p
     write_trained(tmp_path / "calm", "calm", curve(4), baseline, kind="real")
     write_trained(tmp_path / "noisy", "noisy", curve(5), baseline, kind="real", speedup__baseline_disturbed_frac=0.9)
     noisy = find_row(tmp_path, "noisy")
-    assert "(!) 0.40 = 1.00 x 0.40" in noisy and noisy.index(" = ") == find_row(tmp_path, "calm").index(" = ")
+    assert "disturbed 0.40 = 1.00 x 0.40" in noisy and noisy.index(" = ") == find_row(tmp_path, "calm").index(" = ")

@@ -37,8 +37,8 @@ def test_the_first_panels_are_over_the_swept_number(study):
 def test_the_conclusion_names_the_optimum_and_what_limits_each_side(study):
     add_periods(study, luck=(0.99, 1.0, 1 / 0.99))
     assert study.conclude() == (
-        "On sim_numa2, local does best at period=8, with a speedup of 4.00x (95% interval 3.90x to 4.10x).\n"
-        "period=64 and period=1 take 3.00x to 4.00x as long as the best."
+        "On sim_numa2, use local(period=8) on 4 workers: it is 4.00x as fast as one worker, whose rate is not tuned.\n"
+        "local(period=64) and local(period=1) take 3.00x to 4.00x as long as the fastest."
     )
     assert study.list_limits() == [
         "At period=1, local spends 75% of its workers' time communicating.",
@@ -51,26 +51,27 @@ def test_a_lead_that_the_interval_does_not_support_is_not_claimed(study):
     for seed, epoch_s in enumerate((0.3, 0.6, 0.35)):
         study.add("local", epoch_s, seed=seed, typed={"period": 2})
         study.add("local", 0.5, seed=seed, typed={"period": 4})
-    assert "local leads at period=2" in study.conclude() and "over period=4 is undecided" in study.conclude()
+    assert "use local(period=2) or local(period=4) on 4 workers" in study.conclude()
+    assert "these seeds cannot separate local(period=2) from local(period=4)" in repr(study.compare())
 
 
-def test_single_runs_that_are_close_count_as_equal_and_an_optimum_at_the_end_says_so(study):
+def test_single_runs_that_are_close_count_as_equal(study):
     for period, epoch_s in ((1, 1.0), (2, 0.52), (4, 0.5)):
         study.add("local", epoch_s, typed={"period": period})
-    assert "period=4 (the most tried), with a speedup of 2.00x (one run), but period=2 ties" in study.conclude()
+    assert "use local(period=4) or local(period=2) on 4 workers: they are 1.92x to 2.00x as fast" in study.conclude()
 
 
 def test_a_sweep_that_never_pays_says_so(study):
     for workers in (2, 4):
         study.add("ddp", workers, workers=workers)
-    assert re.search("ddp does best at 2 workers.*\n.*\nNo setting beats sequential training.$", study.conclude())
+    assert re.search("nothing beats one worker.*: the fastest, ddp on 2 workers, has 0.50x its speed", study.conclude())
 
 
 def test_an_algorithm_without_the_setting_is_a_rival_and_a_level_line(study):
     study.add("ddp", 0.5)
     for period, epoch_s in ((1, 1.0), (4, 0.4), (16, 0.25)):
         study.add("local", epoch_s, typed={"period": period})
-    assert re.search("local does best at period=16.*\nThat is 2.00x as fast as ddp.$", study.conclude())
+    assert re.search(r"use local\(period=16\).*\n.*ddp and local\(period=1\) take 1.60x to 4.00x", study.conclude())
     assert study.draw_first()[1]["ddp"] == {1: 2, 16: 2}
 
 
@@ -124,9 +125,7 @@ def test_each_slower_algorithm_gets_a_sentence_on_where_it_stops_scaling(study):
         study.add("ddp", 1 / workers, workers=workers)
         study.add("server", 1 / min(workers, 6), workers=workers, comm=max(0, 1 - 6 / workers))
         study.add("gossip", 1 / workers, needs=workers**0.5, workers=workers)
-    assert study.conclude().startswith(
-        "On sim_numa2, ddp is 1.4x to 2.8x as fast as gossip from 8 workers on, and gossip is 1.4x as fast at 2 workers"
-    )
+    assert study.conclude().startswith("On sim_numa2, use ddp on 32 workers: it is 32x as fast as one worker")
     conclusion = " ".join(study.list_limits())
     assert "server stops scaling at 8 workers (6.00x): at 32 it spends 81% of its workers' time" in conclusion
     assert re.search(r"gossip still gains at 32 workers \(11.3x\), where it needs 2.8\dx as many", conclusion)
@@ -157,7 +156,7 @@ def test_a_run_that_blew_up_is_a_cross_without_a_speedup_and_cannot_win(study):
     study.add("hogwild", 0.5, workers=2)
     rows = [row | {"train/loss": 1 + 3 * row["progress/epoch"]} for row in curve(2, epoch_s=0.01, rows=20)]
     study.add("hogwild", 0.01, workers=8, rows=rows)
-    assert "does best at 2 workers" in study.conclude() and "At 8 workers, hogwild blows up." in study.list_limits()
+    assert "use hogwild on 2 workers" in study.conclude() and "At 8 workers, hogwild blows up." in study.list_limits()
     line, cross, *_ = study.compare().figures["speedup_over_workers"].data
     assert (line.x, cross.x, cross.text) == ((2,), (8,), ("blew up",)) and cross.y[0] < 1
 
@@ -165,14 +164,15 @@ def test_a_run_that_blew_up_is_a_cross_without_a_speedup_and_cannot_win(study):
 def test_without_a_run_at_the_target_the_conclusion_is_only_about_throughput(study):
     for period, epoch_s in ((1, 1.0), (4, 0.5)):
         study.add("local", epoch_s, needs=40, typed={"period": period})
-    assert "Only sequential training held the target, so only throughput is compared" in study.conclude()
-    assert "2,000 samples a virtual second" in study.conclude()
+    assert "nothing beats one worker, which alone held the target" in study.conclude()
+    assert "has the most throughput, 2.00x that of one worker" in study.conclude()
 
 
 def test_a_run_that_stopped_early_is_not_called_a_loser(study):
     study.add("local", 1.0, typed={"period": 1})
     study.add("local", 0.1, needs=40, typed={"period": 4})
-    assert "period=4 stopped too early to be ranked" in study.conclude() and not study.list_limits()[1:]
+    assert "local(period=4) stopped too early to be ranked" in repr(study.compare())
+    assert "the fastest so far" in study.conclude() and not study.list_limits()[1:]
 
 
 def test_a_default_that_differs_between_rows_is_shown_and_does_not_split_the_line(study):
@@ -228,8 +228,8 @@ def test_a_large_grid_has_panels_and_short_legends(study):
         assert sum(bool(trace.showlegend) for trace in figure.data) <= 26 and figure.layout.height < 2000, name
 
 
-def test_the_fastest_run_has_its_time_if_another_seed_has_the_larger_speedup(study):
+def test_the_fastest_run_is_recommended_although_another_seed_has_the_larger_speedup(study):
     study.baselines[1] = write_baseline(study.folder, "sgd", curve(8, rows=20), seed=1, **EXACT)
     study.add("ddp", 0.25, workers=2)
     study.add("ddp", 0.5, seed=1, workers=4)
-    assert re.search(r"at 2 workers \(the least tried\), with 500 virtual ms to the target", study.conclude())
+    assert "use ddp on 2 workers" in study.conclude()

@@ -1,14 +1,13 @@
 """A comparison names the settings that give a twin the placement of a run on real sockets."""
 
 import pytest
+from planted_sweeps import print_ending
 from trained_runs import curve, write_trained
 
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs
-from harness.compare.text.answer import headlines
-from harness.compare.text.brief import show_briefly
+from harness.compare.text.answer import answer
 from harness.records.record import Record
-from harness.terminal.console import Terminal
 
 
 @pytest.mark.parametrize(
@@ -27,6 +26,6 @@ def test_another_memory_policy_is_named_only_on_real_sockets(tmp_path, capsys, n
     memory = {"sockets": 2, "pin_policy": "spread", "memory_policy": "first_touch"}
     write_trained(tmp_path / "twin", "hogwild", curve(2), hardware="here", config={"hardware": {"memory": memory}})
     runs, _ = read_runs([tmp_path])
-    show_briefly(runs, [], Terminal())
-    for text in (capsys.readouterr().out, str(list(headlines(tables(runs)[0])))):
+    print_ending(tmp_path)
+    for text in (capsys.readouterr().out, str(list(answer(tables(runs)[0])))):
         assert (f"hardware.memory.memory_policy={fix}" in text) == bool(fix)

@@ -10,7 +10,7 @@ import twinclock
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs
 from harness.compare.reports.footnotes import _describe_simulation
-from harness.compare.text.answer import summarize
+from harness.compare.text.caveats import list_doubts
 from harness.compare.text.conclusion import conclude
 from harness.compare.text.simulator import judge_simulator
 from harness.terminal.commands import typed
@@ -81,13 +81,13 @@ def test_twins_that_are_far_off_get_the_command_that_calibrates(ratios, step_s, 
             write_run(tmp_path / f"real {number} {seed}", perf__time_per_epoch_s=epoch_s, **common)
             twin = {"perf__time_per_epoch_s": ratio, "measured__step_s": step_s}
             write_run(tmp_path / f"twin {number} {seed}", "simulated", **twin, **common)
-    summary = " ".join(sentence for _, sentence in summarize(read_table(tmp_path)))
-    assert summary.count(f"`{typed('calibrate')}`") == is_named
+    commands = [doubt.command for doubt in list_doubts([read_table(tmp_path)])]
+    assert commands.count(typed("calibrate")) == is_named
 
 
-def test_a_conclusion_names_the_calibration_after_the_error_of_the_speedup(tmp_path):
+def test_a_conclusion_ends_with_the_error_of_the_speedup(tmp_path):
     for kind, baseline_s in (("real", 1.0), ("simulated", 0.8)):
         marks = {"measured__step_s": 0.01} if kind == "simulated" else {}
         baseline = write_baseline(tmp_path, "sgd", curve(4, epoch_s=baseline_s), kind=kind, **marks)
         write_trained(tmp_path / kind, "ddp", curve(4, epoch_s=0.5), baseline, kind=kind, **marks)
-    assert f"speedup is off by -20%: run `{typed('calibrate')}`" in conclude(read_table(tmp_path))
+    assert conclude(read_table(tmp_path)).endswith("The simulated speedup is off by -20%.")

@@ -34,7 +34,7 @@ def test_runs_that_miss_the_target_are_ranked_by_the_loss_that_is_shown(tmp_path
         write_run(tmp_path / name, algorithm=name, time__run_s=10 * (1 - loss), **missed)
     console = Console(file=io.StringIO(), width=120)
     show(*read_runs([tmp_path]), console, metrics=["eval/accuracy"])
-    assert re.findall(r"(\d) (\w+) .* > (\d) +s +([\d.]+) +([\d.]+)", console.file.getvalue()) == [
+    assert re.findall(r"(\d) (\w+) .* > (\d) +s missed +([\d.]+) +([\d.]+)", console.file.getvalue()) == [
         ("1", "long", "5", "0.5", "0.5"),
         ("2", "short", "3", "0.7", "0.3"),
     ]
@@ -87,8 +87,8 @@ def test_the_first_lines_name_the_fastest_runs_and_ranks_ascend(tmp_path):
     text = printed(tmp_path)
     _, *conclusion, real, simulated, verdict = text.strip().splitlines()[:8]
     assert conclusion == [
-        "conclusion: On numa2, a is the fastest.",
-        "            b and c take 2.0x to 3.0x as long as a.",
+        "conclusion: On numa2, use a on 2 workers: it reaches the target in 1 s.",
+        "            b and c take 2.0x to 3.0x as long as the fastest.",
         "            The simulator misses that b beats c.",
         "            The simulated times are off by 20% in the median.",
     ]
@@ -118,7 +118,7 @@ def test_a_disturbed_run_gives_no_error_and_a_repetition_replaces_it(tmp_path):
     write_timed(tmp_path, "simulated", "a", 1.0)
     write_timed(tmp_path, "real", "a", 2.8, perf__disturbed_frac=0.6)
     text = printed(tmp_path)
-    assert "-64%" not in text and "simulator: not checked" in text and re.search(r"2.8 s +disturbed", text)
+    assert "-64%" not in text and "simulator is not checked" in text and re.search(r"2.8 s +disturbed", text)
     write_timed(tmp_path, "real", "a", 1.25, perf__disturbed_frac=0.01)
     text = printed(tmp_path)
     assert "in 1.25 s" in text and "error of -20%" in text and "replaced by a repetition" in text

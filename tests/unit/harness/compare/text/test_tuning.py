@@ -9,8 +9,8 @@ from run_folders import write_run
 
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs
-from harness.compare.text.run_caveats import describe_run_caveats
-from harness.compare.text.tuning import drop_advice_on_rate, join_commands
+from harness.compare.text.caveats import list_doubts
+from harness.compare.text.tuning import join_commands
 from harness.records.record import Record
 from harness.terminal.caveats import Caveat, store_caveats_
 from harness.terminal.speedup import FAIR
@@ -22,10 +22,8 @@ def test_the_sweep_and_its_report_offer_to_tune_all_algorithms_also_those_withou
         warning = None if name == "hogwild" else f"it is unfair; for a fair comparison: {command}"
         summary = {"speedup__tune_command": command, "run__warning": warning, "perf__time_per_epoch_s": 1.0}
         Record(write_run(tmp_path / str(number), algorithm=name, seed=seed, **summary)).amend({"group": "sweep"})
-    runs, _ = read_runs([tmp_path])
-    offer = "it is unfair; for a fair comparison: twinclock tune algorithm=ddp,gossip,hogwild problem=digits_mlp"
-    (table,) = tables(runs)
-    assert [*describe_run_caveats(table.lines)] == [("warning", f"in 2 rows of ddp and gossip, {offer}")]
+    offer = f"it is unfair; tune the rates {FAIR}twinclock tune algorithm=ddp,gossip,hogwild problem=digits_mlp"
+    assert list_warnings(tmp_path) == [f"in 2 rows of ddp and gossip, {offer}"]
 
 
 def write_job(sweep, number, overrides, caveat=None, **summary):
@@ -49,8 +47,7 @@ def write_unfair_job(sweep, number, overrides, **summary):
 
 
 def list_warnings(*folders):
-    (table,) = tables(read_runs(folders)[0])
-    return [sentence for _, sentence in describe_run_caveats(table.lines)]
+    return [doubt.text for doubt in list_doubts(tables(read_runs(folders)[0])) if doubt.label == "warning"]
 
 
 def test_a_large_sweep_offers_its_own_command_with_its_values_in_their_order(tmp_path):
@@ -76,19 +73,6 @@ def test_the_command_replaces_the_advice_on_rates_of_the_jobs_that_it_tunes(tmp_
     write_job(tmp_path / other_sweep, 1, "algorithm=hogwild hardware.num_workers=4", rose)
     (warning,) = [warning for warning in list_warnings(tmp_path) if rose.sentence in warning]
     assert (rose.fix in warning) == keeps_fix
-
-
-@pytest.mark.parametrize(
-    ("advice", "remaining"),
-    [
-        ("it fell slowly: try a larger algorithm.learning_rate or algorithm.batch_size=8", "it fell slowly"),
-        ("set an easier target.value, or lower algorithm.learning_rate", "set an easier target.value"),
-        ("use equal shards; if that does not help, try algorithm.learning_rate=0.1", "use equal shards"),
-        ("it fell: judging by its curve, budget.epochs=39 reaches the target", None),
-    ],
-)
-def test_other_advice_than_that_on_the_rate_stays(advice, remaining):
-    assert drop_advice_on_rate(advice) == (remaining or advice)
 
 
 @pytest.mark.parametrize("key", ["algorithm.learning_rate", "problem.minibatch_learning_rate"])

@@ -32,10 +32,11 @@ def comparison(grid):
 
 def test_the_conclusion_names_each_winner_and_where_it_wins(grid):
     assert grid.conclude() == (
-        "On sim_numa2, ddp is 1.50x as fast as gossip at bandwidth=1 MB/s, "
-        "gossip is 2.00x as fast at bandwidth=10 GB/s, and they tie at bandwidth=100 MB/s.\n"
-        "The best method is 2.00x to 13.3x as fast as one worker under all 6 conditions.\n"
-        "The fastest run is gossip at 4 workers, bandwidth=10 GB/s, with a speedup of 13.3x (one run)."
+        "On sim_numa2 at bandwidth=10 GB/s, use gossip on 4 workers: "
+        "it is 13.3x as fast as one worker, whose rate is not tuned.\n"
+        "No larger number of workers was tried, and more may be faster still.\n"
+        "ddp wins at bandwidth=1 MB/s, nothing clearly wins at bandwidth=100 MB/s, "
+        "and gossip wins at bandwidth=10 GB/s."
     )
 
 
@@ -89,7 +90,7 @@ def test_a_role_makes_a_method_a_condition_and_an_algorithm_without_it_competes_
     assert study.compare().winners["winner"].tolist() == ["local(period=16)"]
     comparison = study.compare(roles={"algorithm.period": "condition"})
     assert comparison.winners["winner"].tolist() == ["ddp", "local", "local"]
-    assert "1.25x to 2.00x as fast as ddp from period=4 on, and ddp is 2.00x as fast at period=1" in repr(comparison)
+    assert "ddp wins at period=1, and local wins from period=4 on" in repr(comparison)
 
 
 def test_an_algorithm_wins_although_its_variants_tie(tmp_path):
@@ -112,7 +113,8 @@ def test_a_run_that_stopped_before_the_leader_of_its_condition_has_not_lost(tmp_
     for workers, epoch_s in ((2, 1.0), (8, 0.01)):
         study.add("a", epoch_s, workers=workers)
         study.add("b", 0.1, needs=40, workers=workers)
-    assert "a is faster than b at 8 workers, and a run stopped too early to tell at 2 workers" in study.conclude()
+    assert "use a on 8 workers: " in study.conclude()  # b cannot beat that any more
+    assert re.search("b +2 .*stopped too early", repr(study.compare()))
     assert len(study.compare().undecided) == 1
 
 
@@ -120,9 +122,7 @@ def test_a_sweep_over_the_problem_names_the_winners_of_all_its_tables(tmp_path):
     for width, needs in ((8, (2, 4)), (16, (4, 2))):
         for name, epochs in zip("ab", needs, strict=True):
             write_trained(tmp_path / f"{name}{width}", name, curve(epochs), config={"problem": {"width": width}})
-    assert "all tables: On sim_numa2, a is 2.0x as fast as b at width=8, and b is 2.0x as fast at width=16" in repr(
-        twinclock.compare(tmp_path)
-    )
+    assert re.search("all tables: .*\n +a wins at width=8, and b wins at width=16", repr(twinclock.compare(tmp_path)))
 
 
 def test_a_method_with_further_easy_seeds_loses_by_the_seeds_that_both_have(tmp_path):
@@ -140,7 +140,7 @@ def test_the_fastest_run_may_be_alone_under_its_condition(tmp_path):
     study = Study(tmp_path)
     for name, workers, epoch_s in (("a", 2, 0.5), ("b", 2, 1), ("a", 4, 0.25), ("b", 4, 1), ("b", 8, 0.1)):
         study.add(name, epoch_s, workers=workers)
-    assert "The fastest run is b at 8 workers" in study.conclude()
+    assert "use b on 8 workers" in study.conclude()
 
 
 def test_jobs_of_one_sweep_on_different_processors_do_not_compete(tmp_path):
@@ -167,7 +167,7 @@ def test_a_swept_value_that_is_no_number_is_a_named_level_line(tmp_path, value, 
     study = Study(tmp_path)
     for clip, epoch_s in ((value, 0.25), (1, 1.0), (2, 0.5)):
         study.add("a", epoch_s, typed={"clip": clip})
-    assert f"{name} does best" in study.conclude()
+    assert f"use {name} on" in study.conclude()
     assert study.draw_first()[1][name] == {1: 4, 2: 4}
 
 

@@ -34,10 +34,9 @@ def grid(tmp_path_factory):
 def test_the_conclusion_and_the_map_name_no_winner_that_is_slower_than_one_worker(grid):
     (answers,) = grid.answers.values()
     assert answers[0][1] == (
-        "On sim_numa2, ddp is 1.67x to 4.3x as fast as gossip at 2 workers, at 4 workers and at 32 workers, "
-        "they tie at 8 workers, and their order is undecided at 16 workers.\n"
-        "One worker is 3.00x as fast as the best method at 2 workers, the best method is 1.25x to 2.6x as fast "
-        "from 4 workers to 16 workers, and their order is undecided at 32 workers."
+        "On sim_numa2, use ddp or gossip on 16 workers: "
+        "they are 2.22x to 2.6x as fast as one worker, whose rate is not tuned.\n"
+        "More workers show no gain, since the throughput grows too little."
     )
     assert [note.text.replace("<br>", " ") for note in grid.figures["winners"].layout.annotations] == [
         "sequential 3.00x over ddp",
@@ -68,7 +67,7 @@ def test_a_method_that_is_far_slower_with_both_seeds_is_not_tied(tmp_path):
         study.add("b", epoch_s, seed=seed)
     text = repr(study.compare())
     assert "undecided against b" in text and not re.search(r"\btie", text)
-    assert "to decide: about 3 seeds in all are needed" in text
+    assert "to decide: these seeds cannot separate a from b: run about 3 seeds in all" in text
 
 
 @pytest.mark.parametrize(("noise", "outcome"), [(0.0, "won"), (0.15, "undecided")])
@@ -81,9 +80,9 @@ def test_one_seed_does_not_decide_what_the_noise_decides(tmp_path, noise, outcom
 @pytest.mark.parametrize(
     ("epochs_s", "sentence"),
     [
-        ((2.0, 2.0, 2.0), "No setting beats sequential training."),
-        ((0.99, 1.0, 1.01), "The best setting ties with sequential training."),
-        ((0.7, 1.3, 0.9), "Whether the best setting beats sequential training is undecided."),
+        ((2.0, 2.0, 2.0), "nothing beats one worker"),
+        ((0.99, 1.0, 1.01), "nothing clearly beats one worker"),
+        ((0.7, 1.3, 0.9), "nothing clearly beats one worker"),
     ],
 )
 def test_the_optimum_of_a_sweep_meets_the_baseline_too(tmp_path, epochs_s, sentence):
@@ -91,7 +90,7 @@ def test_the_optimum_of_a_sweep_meets_the_baseline_too(tmp_path, epochs_s, sente
     for seed in SEEDS:
         study.add("local", 3 * epochs_s[seed], seed=seed, typed={"period": 1})
         study.add("local", epochs_s[seed], seed=seed, typed={"period": 4})
-    assert study.conclude().endswith(sentence)
+    assert sentence in study.conclude()
 
 
 @pytest.mark.parametrize(("epoch_s", "outcome"), [(0.5, "won"), (10.0, "undecided")])
@@ -148,14 +147,14 @@ def test_without_a_target_the_baseline_competes_in_throughput(tmp_path):
     assert twinclock.compare(tmp_path).winners["won_by"].tolist() == ["sequential baseline"]
 
 
-def test_a_baseline_that_wins_on_another_machine_is_named_with_its_own(tmp_path):
+def test_the_baseline_of_a_fast_machine_beats_the_methods_of_a_slow_one(tmp_path):
     for hardware, epoch_s in (("fast", 0.1), ("slow", 1.0)):
         baseline = write_baseline(tmp_path, "sgd", curve(2, epoch_s), hardware=hardware)
         for name, speedup in (("a", 2), ("b", 1.5)):
             write_trained(
                 tmp_path / f"{name}-{hardware}", name, curve(2, epoch_s / speedup), baseline, hardware=hardware
             )
-    assert "One worker of sim_fast is 5.00x as fast as the best method on sim_slow" in repr(twinclock.compare(tmp_path))
+    assert "a wins on sim_fast, and one worker wins on sim_slow" in repr(twinclock.compare(tmp_path))
 
 
 def test_no_slower_method_beats_a_baseline_that_missed_the_target_with_one_seed(tmp_path):
@@ -191,7 +190,7 @@ def test_a_map_has_the_conditions_under_which_one_method_meets_only_the_baseline
     study = Study(tmp_path)
     for name, workers, epoch_s in (("a", 2, 2), ("b", 2, 3), ("a", 4, 2), ("b", 4, 3), ("a", 8, 0.25)):
         study.add(name, epoch_s, workers=workers)
-    assert "as the best method up to 4 workers, and the best method is 4.00x as fast at 8 workers" in study.conclude()
+    assert re.search("sequential 2.00x over a +sequential 2.00x over a +a 4.00x over sequential", repr(study.compare()))
 
 
 def test_an_undecided_optimum_gets_its_seeds_although_the_algorithm_has_won(tmp_path):
@@ -201,4 +200,4 @@ def test_an_undecided_optimum_gets_its_seeds_although_the_algorithm_has_won(tmp_
         study.add("local", 0.5, seed=seed, typed={"period": 2})
         study.add("local", epoch_s, seed=seed, typed={"period": 4})
     comparison = study.compare()
-    assert comparison.winners["won_by"].tolist() == ["local"] and "to decide: about" in repr(comparison)
+    assert comparison.winners["won_by"].tolist() == ["local"] and "seeds in all" in repr(comparison)

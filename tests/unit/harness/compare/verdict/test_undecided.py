@@ -101,5 +101,4 @@ def test_running_the_printed_command_decides_the_winner(tmp_path, schedule):
     assert done.returncode == 0, done.stderr
     comparison = twinclock.compare(tmp_path)
     assert not comparison.undecided
-    verdict = {"constant": r"\(seconds=\S+\) is the fastest", "cosine": " does best at epochs="}[schedule]
-    assert re.search(f"conclusion: On sim_wan, local_sgd{verdict}", repr(comparison))
+    assert re.search("conclusion: On sim_wan.*, use local_sgd", repr(comparison))

@@ -1,0 +1,86 @@
+"""Prints the end of a tuning, with the ranking and the conclusion of a sweep. Its report has the rest."""
+
+import shlex
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from harness.commands.tune import lines
+from harness.commands.tune.answer import Contest, Measured, describe_repeating_call, why_not
+from harness.commands.tune.panels import rank_winners
+from harness.commands.tune.study import grouped
+from harness.compare.grouping.design import count_workers
+from harness.compare.text.brief import count_further_doubts, show_conclusion, show_ranking
+from harness.compare.text.caveats import list_doubts
+from harness.compare.text.conclusion import list_names
+from harness.compare.text.deciding import LABEL
+from harness.compare.text.doubts import FEW_SEEDS, MISSED_TARGET, Doubt
+from harness.compare.text.sentences import ONE_WORKER
+from harness.settings.folders import shown
+from harness.terminal.calls import choose_wording, is_python_caller
+from harness.terminal.commands import typed
+from harness.terminal.console import Terminal
+
+ABOVE_RANKING = ("target", "baseline")  # the labels of `lines.sentences` without which the ranking cannot be read
+
+
+def print_ending(console: Terminal, contests: Sequence[Contest], num_seeds: int, folder: Path | None) -> None:
+    """Print the rankings, the conclusion and the winner's command. `folder` is None if no files are kept."""
+    ranked = []
+    for of_problem in grouped(contests, lambda contest: contest.rows[0].winner.row.contest[:2]):  # with both clocks
+        table = rank_winners(of_problem)
+        if table:
+            ranked.append(table)
+            show_ranking(table, console, _list_notes(of_problem))
+    doubts = [*_doubt_missing_rows(contests), *_doubt_seeds(contests, num_seeds, folder)]
+    doubts += [doubt for doubt in list_doubts(ranked) if doubt.label != LABEL]  # `LABEL` has a sweep's commands
+    doubts.sort(key=lambda doubt: doubt.rank)
+    show_conclusion(ranked, doubts, console)
+    winner = contests[0].rows[0]
+    if winner.summaries:
+        command = describe_repeating_call(winner.winner) if is_python_caller() else contests[0].entry(winner)["command"]
+        console.say(f"to repeat   {command}")
+    if folder is not None and len(doubts) > 1:
+        console.say(f"details     {count_further_doubts(doubts)}see the report")
+
+
+def _list_notes(contests: Sequence[Contest]) -> list[tuple[str, str]]:
+    notes = []
+    for contest in contests:
+        notes += [(label, text) for label, text in lines.sentences(contest, []) if label in ABOVE_RANKING]
+    return list(dict.fromkeys(notes))
+
+
+def _doubt_missing_rows(contests: Sequence[Contest]) -> Iterator[Doubt]:
+    for contest in contests:
+        for row in contest.rows:
+            if not row.summaries:
+                yield Doubt(MISSED_TARGET, "no result", f"{row.winner.row} has no result, since {why_not(row)}")
+
+
+def _doubt_seeds(contests: Sequence[Contest], num_seeds: int, folder: Path | None) -> Iterator[Doubt]:
+    """Yield a doubt with the command that adds about as many seeds as the undecided contests need, if there are any."""
+    contest = max(contests, key=lambda contest: contest.seeds_needed)
+    needed = contest.seeds_needed
+    if needed <= num_seeds:
+        return
+    rivals = []
+    for rival in contest.rivals:
+        verdict = contest.fastest.judge_against(rival)
+        if verdict and verdict.seeds_needed:
+            rivals.append(_name_row(rival))
+    seeds = "one seed" if num_seeds == 1 else f"{num_seeds} seeds"
+    sentence = f"{seeds} cannot separate {_name_row(contest.fastest)} from {list_names(rivals)}"
+    resume = [] if folder is None else [f"resume={shown(folder)}"]
+    if folder is None and not is_python_caller():
+        yield Doubt(FEW_SEEDS, LABEL, sentence, f"repeat the command with --seeds {needed}")
+        return
+    command = f"{typed('tune')} {shlex.join(resume)} --seeds {needed}"
+    command = choose_wording(command, "tune", resume, f"seeds={needed}")
+    yield Doubt(FEW_SEEDS, LABEL, sentence, f"run about {needed} seeds in all", command)
+
+
+def _name_row(row: Measured) -> str:
+    if row.winner.row.case.is_sequential:
+        return ONE_WORKER
+    name, _hardware, *varied = row.winner.row.series
+    return f"{' '.join([name, *varied])} on {count_workers(row.num_workers)}"

@@ -1,0 +1,98 @@
+"""Finds which methods to use, and on how many workers.
+
+A user chooses the method and the number of workers, but not the network or the problem. So all methods and numbers of
+workers compete, once for each value of the other swept settings. Of those that tie, the fewest workers are recommended.
+"""
+
+from dataclasses import dataclass
+from functools import cached_property, lru_cache
+
+from harness.compare.ranking.lines import TARGET, Line
+from harness.compare.ranking.rows import Table
+from harness.compare.reading.settings import WORKERS
+from harness.compare.verdict.contests import Contest, hold_contests
+from harness.compare.verdict.duels import is_baseline_unranked, judge_speedup
+from harness.compare.verdict.judge import TIED
+
+
+@dataclass(frozen=True)
+class Recommendation:
+    """The outcome of a contest among all methods and numbers of workers."""
+
+    contest: Contest
+
+    @cached_property
+    def front(self) -> list[Line]:
+        """The leader and the cells that it does not beat. If some of them beat one worker, only those are left."""
+        front = list(filter(None, [self.contest.leader, *self.contest.tied]))
+        return [line for line in front if self.beats_baseline(line)] or front
+
+    @cached_property
+    def lines(self) -> list[Line]:
+        """The cells to use, the fastest first; [] if no cell has a result."""
+        if not self.front or not self.varies_workers:
+            return self.front
+        first, *others = self.front
+        tied = [line for line in others if self.contest.judge_against(line).outcome == TIED]
+        fewest = min(line.cell.num_workers for line in [first, *tied])
+        return [line for line in self.front if line.cell.num_workers == fewest]
+
+    @property
+    def varies_workers(self) -> bool:
+        """Whether the study has tried several numbers of workers, and not just algorithms that choose their own."""
+        counts = {line.cell.num_workers for line in self.contest.lines}
+        return len(counts) > 1 and WORKERS in self.contest.design.factors
+
+    @property
+    def is_certain(self) -> bool:
+        """Whether no rival stopped too early, and the cells to use beat one worker, if they are compared with one."""
+        if not self.lines or self.contest.races:
+            return False
+        best = self.lines[0]
+        if self.contest.key == TARGET and is_baseline_unranked(best):
+            return False
+        return self.beats_baseline(best) or judge_speedup(best, self.contest.key) is None
+
+    def beats_baseline(self, line: Line) -> bool:
+        """Return whether a cell of the contest wins against sequential training."""
+        verdict = judge_speedup(line, self.contest.key)
+        return verdict is not None and verdict.wins
+
+
+@lru_cache(4)  # the conclusion and the doubts of a table both ask for them
+def list_recommendations(table: Table, kind: str) -> list[Recommendation]:
+    """Return a recommendation for each value of the swept settings on one clock, in ascending order of these."""
+    contests = hold_contests(table, kind)
+    if not contests:
+        return []
+    design = table.design
+    line_by_cell = {id(line.cell): line for line in table.on(kind)}
+    factors = [factor for factor in design.condition_factors if factor != WORKERS]
+    recommendations = []
+    for group in design.split([line.cell for line in line_by_cell.values()], factors):
+        lines = [line_by_cell[id(cell)] for cell in group.cells]
+        # Over other settings, the question is which algorithm wins, and not which of its variants.
+        joins_variants = bool(factors) and WORKERS not in design.factors
+        contest = Contest(group.values, lines, contests[0].key, design, joins_variants)
+        recommendations.append(Recommendation(contest))
+    return recommendations
+
+
+def find_main_recommendation(table: Table, kind: str) -> Recommendation | None:
+    """Return the recommendation with a clock's fastest cell; None if no cell has a result.
+
+    The times of different problems cannot be compared, so among those the largest speedup decides.
+    """
+    recommendations = [candidate for candidate in list_recommendations(table, kind) if candidate.lines]
+    if not recommendations:
+        return None
+    if len({line.cell.problem for line in table.on(kind)}) > 1:
+        return max(recommendations, key=_get_speedup)
+    leaders = [recommendation.contest.finishers[0] for recommendation in recommendations]
+    fastest = Contest({}, leaders, recommendations[0].contest.key, table.design).leader
+    return next(candidate for candidate in recommendations if candidate.contest.leader is fastest)
+
+
+def _get_speedup(recommendation: Recommendation) -> float:
+    verdict = judge_speedup(recommendation.lines[0], recommendation.contest.key)
+    return verdict.lead.value if verdict else 0.0
