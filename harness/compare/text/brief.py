@@ -30,7 +30,7 @@ def show_ranking(table: Table, console: Console, notes: Sequence[tuple[str, str]
     original_width = console.width
     console.width = original_width if console.is_terminal else WIDTH
     _, grid = next(parts(table, joins_twins=_has_many_twins(table)))  # the first part is the ranking
-    print_heading(console, title(table))
+    print_heading(console, f"ranking of {title(table)}")
     show_labelled([*notes, *list_notes(table)], console)
     drop_spare_columns(grid, console)
     console.print(grid)
