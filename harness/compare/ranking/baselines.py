@@ -43,6 +43,8 @@ from harness.terminal.caveats import MACHINES, SPEED_CHANGE
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
 from harness.terminal.speedup import AGE
 
+BASELINE_GONE = "table/baseline_gone"  # a comparison adds this key to summaries, in memory only
+
 _TIME = "target/time_s"
 _RESULT = ("speedup/baseline_name", "speedup/baseline_s", "speedup/throughput", "stat/efficiency_ratio")
 _OF_ANY_BASELINE: tuple[str, ...] = ("speedup/self", "speedup/self_over", OWN_ID)  # these outlast a change of baseline
@@ -64,7 +66,7 @@ def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
             if run.kind == kind:
                 places_by_machine.setdefault(identify_machine(run), []).append(place)
         for machine, places in places_by_machine.items():
-            machine_runs = [compared[place] for place in places]
+            machine_runs = _mark_lost_baselines([compared[place] for place in places])
             best = choose_baseline(machine_runs)
             if best and len(places_by_machine) > 1:
                 best = _name_machine(replace(best, machine=machine), machine_runs)
@@ -73,6 +75,25 @@ def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
             if best and any(best.is_that_of(compared[place]) for place in places):
                 baselines.append(best)
     return _add_caveat_on_machines(compared), baselines
+
+
+def _mark_lost_baselines(runs: Sequence[Run]) -> list[Run]:
+    """Add `BASELINE_GONE` to the runs of one machine that need the curve of a baseline whose files are missing.
+
+    A run with `baseline=none` is compared with the best baseline of the others, so it needs all of theirs.
+    """
+    lacking = {run.id for run in runs if _lacks_baseline_curve(run)}
+    marked = []
+    for run in runs:
+        is_gone = run.id in lacking or (bool(lacking) and own_id(run) is None)
+        marked.append(run.changed(summary={**run.summary, BASELINE_GONE: True}) if is_gone else run)
+    return marked
+
+
+def _lacks_baseline_curve(run: Run) -> bool:
+    """Return whether a run had a whole baseline, which has no curve for the target that the table has instead."""
+    needs_curve = own_id(run) and LIMIT not in run.summary and (run.is_retargeted or run.has_chosen_target)
+    return bool(needs_curve) and not (run.own_baseline and run.own_baseline.has_curve)
 
 
 def _compare_on_machine(runs: Sequence[Run], best: Baseline | None) -> list[Run]:

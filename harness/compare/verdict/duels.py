@@ -7,9 +7,10 @@ from statistics import median_low
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.quantities import by_seed, value
 from harness.compare.grouping.statistics import geometric_mean
+from harness.compare.ranking.baselines import BASELINE_GONE
 from harness.compare.ranking.best_baseline import LIMIT
 from harness.compare.ranking.lines import SPEEDUPS, TARGET, Line
-from harness.compare.ranking.references import ID, OWN_ID
+from harness.compare.ranking.references import ID
 from harness.compare.reading.run import Run
 from harness.compare.verdict.judge import LOST, UNDECIDED, Times, Verdict, judge
 from harness.compare.verdict.undecided import has_stopped_before
@@ -83,14 +84,8 @@ def is_baseline_unranked(line: Line) -> bool:
 
 
 def is_baseline_gone(line: Line) -> bool:
-    """Return whether a cell lacks the curve of its own baseline for the table's target, and has lost to no other."""
-    for run in line.cell.runs:
-        needs_curve = ID in run.summary and LIMIT not in run.summary and (run.is_retargeted or run.has_chosen_target)
-        # A run with `baseline=none` never had one. It has its table's baseline, and no `OWN_ID`.
-        original = run.own_baseline if OWN_ID in run.summary else run.baseline or run.own_baseline
-        if needs_curve and not (original and original.has_curve):
-            return not is_slowdown(line)
-    return False
+    """Return whether a cell lacks its baseline's curve for the table's target, and has not lost to another baseline."""
+    return bool(line.cell.values(BASELINE_GONE)) and not is_slowdown(line)
 
 
 def judge_stopped_baseline(line: Line) -> Trend:

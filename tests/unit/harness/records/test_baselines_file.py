@@ -107,6 +107,15 @@ def test_a_weaker_sequential_row_does_not_stand_in_for_a_baseline_that_is_gone(
     assert table["simulated_outcome"]["ddp"] == outcome
 
 
+def test_a_run_without_a_baseline_does_not_beat_that_of_another_row_which_is_gone(tmp_path: Path) -> None:
+    write_trained(tmp_path / "sweep/ddp", "ddp", curve(4), write_baseline(tmp_path, "sgd", curve(1)))
+    write_trained(tmp_path / "sweep/gossip", "gossip", curve(2), config={"baseline": "none"})
+    write_trained(tmp_path / "sweep/sgd", "sgd(learning_rate=1)", curve(8), workers=1)
+    shutil.rmtree(tmp_path / "baselines")
+    table = twinclock.compare(tmp_path / "sweep", target=0.6).to_dataframe().set_index("algorithm")
+    assert table["simulated_outcome"]["gossip"] == "undecided"
+
+
 def test_a_run_that_never_had_a_baseline_can_beat_a_sequential_row(tmp_path: Path) -> None:
     write_trained(tmp_path / "ddp", "ddp", curve(2), config={"baseline": "none"})
     write_trained(tmp_path / "sgd", "sgd", curve(8), config={"baseline": "none"}, workers=1)
