@@ -118,7 +118,7 @@ def test_a_short_trial_does_not_move_the_target(tmp_path, trial):
     assert "<= 0.5 " in read_table(tmp_path)[0]
 
 
-@pytest.mark.parametrize(("epochs", "level"), [(1, 0.5), (3, 0.5), (5, 0.8)])
+@pytest.mark.parametrize(("epochs", "level"), [(1, 0.5), (2, 0.5), (5, 0.8)])
 def test_a_run_under_another_condition_moves_the_target_unless_it_is_much_shorter(tmp_path, epochs, level):
     for name, epoch_s, needs in (("ddp", 1.0, 2.5), ("diloco", 0.5, 7.5)):
         add(tmp_path, name, epoch_s, needs)
@@ -356,8 +356,20 @@ def test_runs_are_ranked_together_only_if_they_have_taken_or_been_given_the_same
     assert sorted(map(sorted, table.groupby("problem")["algorithm"].agg(list))) == [["ddp", "gossip"], ["diloco"]]
 
 
-def test_longer_runs_under_one_condition_leave_the_other_conditions_their_results(tmp_path):
-    for workers, needs in ((2, 1), (4, 2), (16, 30)):
+def test_many_short_tries_do_not_outweigh_two_long_runs(tmp_path):
+    for name, epoch_s, needs in (("ddp", 1.0, 2.5), ("diloco", 0.5, 7.5)):
+        add(tmp_path, name, epoch_s, needs)
+        for workers in (2, 4, 8):
+            config = {"budget": {"epochs": 1.0}, "hardware": {"network": {"latency_s": 0.0}}}
+            folder = tmp_path / f"try {name} {workers}"
+            write_trained(folder, f"other_{name}", curve(needs, epochs=1), None, NO_TARGET, config, workers=workers)
+    title, _, _ = read_table(tmp_path)
+    assert "<= 0.5 " in title and "some shorter runs do not count" in title
+
+
+@pytest.mark.parametrize("study", [[(2, 1), (16, 30)], [(2, 1), (4, 2), (16, 30)]], ids=str)
+def test_longer_runs_under_one_condition_leave_the_other_conditions_their_results(tmp_path, study):
+    for workers, needs in study:
         for name, epoch_s in (("all_reduce", 3.0), ("local_sgd", 1.0)):
             add(tmp_path, name, epoch_s, needs, workers=workers)
     config = {"budget": {"epochs": 40.0}, "hardware": {"network": {"latency_s": 0.0}}}
