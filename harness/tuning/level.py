@@ -77,7 +77,7 @@ def name_level(target: Target) -> str:
 def read_halfway(samples: Sequence[float], values: Sequence[float], rises: bool) -> float:
     """Return the value of a curve's monotone fit at half of its samples.
 
-    `read_fit_at` joins the centres of the fit's flat stretches, and so would lie above a plateau that begins at once.
+    `read_fit_at` joins the centres of the fit's flat stretches, which is too high if a curve is flat from early on.
 
     >>> read_halfway([0, 10, 20, 30, 40], [9.0, 4.0, 1.0, 3.0, 1.0], rises=False)
     2.0
@@ -125,7 +125,7 @@ def _select_learnings(results: dict[int, Result], target: Target, epochs: float)
         if result.initial is None or result.halfway is None:
             continue
         has_improved = result.halfway > result.initial if target.rises else result.halfway < result.initial
-        if has_improved:
+        if has_improved and not math.isclose(result.halfway, result.initial):  # the fit may round a constant curve
             learnings[point] = Learning(rate_at(point), epochs, result.initial, result.halfway)
     return learnings
 

@@ -3,8 +3,8 @@
 The *parent* is the process that starts the workers, and does not train. A worker starts with a `Launch`, which has the
 `Crew`, the packed program and the shared memory. It sends its messages over a `Line`, which is a pipe here.
 
-The `_Parent` knows who has arrived at a barrier, finished or failed, and collects the snapshots. A worker's
-`ProcessPlace` has its clock and its records. Counters, locks and the flag for pauses lie in memory that both sides map.
+The `_Parent` records which workers have arrived at a barrier, finished or failed, and collects the snapshots. A
+worker's `ProcessPlace` has its clock and its records. Counters, locks and the flag for pauses lie in shared memory.
 
 processes.py       the parent's side: starts the workers, and collects their results
 worker_process.py  the child's side: joins `torch.distributed`, and trains

@@ -12,7 +12,6 @@ from harness.budget import USUAL_EPOCHS, Budget
 from harness.environment.claims import claim
 from harness.records.index import RunIndex, key
 from harness.records.record import Record
-from harness.runner.baselines.origin import Origin
 from harness.runner.baselines.setups import make_matching_baseline
 from harness.runner.baselines.size import why_no_room
 from harness.runner.baselines.training import measure_baseline
@@ -74,12 +73,16 @@ def _find_learning(setup: Setup, progress: Progress) -> Learning:
     index = RunIndex(Path(setup.settings.runs_dir))
     origin = make_origin(setup)
     run_key = key({"target": origin.key, "epochs": epochs})
-    keys = [run_key]
+    sweep_key = None
     if sweep := setup.invocation.sweep:  # its jobs belong into one table, even if their optimizers or budgets differ
-        keys.insert(0, key({"target": [sweep.directory, identify_problem(setup), target.metric, target.rises]}))
-    with claim(keys[0]):  # a lock, since another job may be searching now
-        record = _find_record(index, keys, origin)
-        if record is None:
+        sweep_key = key({"target": [sweep.directory, identify_problem(setup), target.metric, target.rises]})
+    with claim(sweep_key or run_key):  # a lock, since another job may be searching now
+        # A sweep keeps its target even if a file has changed since, as a log does that the user's code appends to.
+        record = index.find(sweep_key) if sweep_key else None
+        if record is not None:
+            return Learning(**record.manifest()["learning"])
+        record = index.find(run_key)
+        if record is None or origin.dependencies.changed(record):
             search = find_best_learning("", target, make_matching_baseline(setup).algorithm.learning_rate, epochs)
             learning = run_baseline_search(search, setup, progress, "taking a target from sequential training")
             if not setup.tracking.writes_files:
@@ -89,15 +92,6 @@ def _find_learning(setup: Setup, progress: Progress) -> Learning:
             assert record is not None
             record.amend({"learning": vars(learning)})
             index.add(run_key, record)
-        if index.find(keys[0]) != record:
-            index.add(keys[0], record)
+        if sweep_key:
+            index.add(sweep_key, record)
     return Learning(**record.manifest()["learning"])
-
-
-def _find_record(index: RunIndex, keys: list[str], origin: Origin) -> Record | None:
-    """Return the run under the first key that has one, unless the files that it has read have changed since."""
-    for name in keys:
-        record = index.find(name)
-        if record is not None and not origin.dependencies.changed(record):
-            return record
-    return None

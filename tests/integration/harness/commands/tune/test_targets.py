@@ -20,6 +20,12 @@ def rows():
     inputs = torch.randn(512, 4, generator=generator)
     targets = 10 * inputs.sum(1, keepdim=True) + torch.randn(512, 1, generator=generator)
     return torch.utils.data.TensorDataset(inputs, targets)
+
+def log_error(outputs, targets):
+    error = float((outputs - targets).abs().mean())
+    with open("errors.log", "a") as log:
+        print(error, file=log)
+    return error
 """
 PROBLEM = """
 defaults: [custom, _self_]
@@ -110,8 +116,9 @@ def test_a_run_with_a_tuned_baseline_resumes_with_its_target_under_a_longer_budg
     assert summary["target/value"] == level and summary["speedup/time_to_target"] < 1
 
 
-def test_the_jobs_of_a_sweep_with_tuned_baselines_share_one_target(folder):
-    run(folder, "-m", *RUN, "budget.epochs=0.1,2", "seed=0,1", "hydra.sweep.dir=out", "hydra.sweeper.n_jobs=1")
+def test_the_jobs_of_a_sweep_share_one_target_although_a_metric_appends_to_a_file(folder):
+    jobs = "budget.epochs=0.1,2", "seed=0,1", "hydra.sweep.dir=out", "hydra.sweeper.n_jobs=1"
+    run(folder, "-m", *RUN, *jobs, "+problem.metrics.error={_target_:steep_rows.log_error,_partial_:true}")
     levels = [read_summary(path.parent)["target/value"] for path in folder.glob("out/*/summary.json")]
     assert len(levels) == 4 and len(set(levels)) == 1
 
