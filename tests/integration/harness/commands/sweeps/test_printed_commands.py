@@ -7,10 +7,11 @@ import pytest
 from commands import python
 
 SMALL = ["problem=digits_mlp", "problem.hidden_sizes=[16]", "hardware=sim_ethernet", "hardware/compute=fixed"]
-STUDIES = {
-    "seeds": ["run", "-m", "algorithm=all_reduce,ddp", "hardware.num_workers=2", "target.loss=1.5", "baseline=none"],
-    "rates": ["run", "-m", "algorithm=all_reduce", "algorithm.learning_rate=0.05", "hardware.num_workers=2,4"],
-    "tuning": ["tune", "--seeds", "1", "algorithm=all_reduce,ddp", "hardware.num_workers=2", "target.loss=2.0"],
+ONE_RATE = ["algorithm=all_reduce", "algorithm.learning_rate=0.05", "hardware.num_workers=2,4"]
+ROWS = ["algorithm=all_reduce,local_sgd", "hardware.num_workers=2", "target.loss=1.5"]
+STUDIES = {  # the command, and the labels of the lines that must have a command
+    "sweep": (["run", "-m", *ONE_RATE, "budget.epochs=2"], ["next", "details"]),
+    "tuning": (["tune", "--seeds", "1", *ROWS, "budget.epochs=4"], ["to repeat"]),
 }
 
 
@@ -23,10 +24,10 @@ def run_twinclock(words, folder):
 @pytest.mark.slow(all_cases=True)
 @pytest.mark.parametrize("study", STUDIES)
 def test_each_printed_command_runs(tmp_path, study):
-    ending = run_twinclock([*STUDIES[study], *SMALL, "budget.epochs=2", "tracking=files"], tmp_path)
-    assert ending.startswith("conclusion") and re.search("^next ", ending, re.M), ending
-    assert len(ending.splitlines()) <= 12
-    commands = re.findall(r"twinclock (\w+ .*)", ending)
-    assert len(commands) == 2, ending
-    for command in commands:
+    words, labels = STUDIES[study]
+    ending = run_twinclock([*words, *SMALL, "tracking=files"], tmp_path)
+    assert ending.startswith("conclusion") and len(ending.splitlines()) <= 12, ending
+    commands = dict(re.findall(r"^(.+?)  .*?twinclock (.*)", ending, re.M))
+    assert commands.keys() >= set(labels), ending
+    for command in commands.values():
         run_twinclock(shlex.split(command), tmp_path)

@@ -13,7 +13,7 @@ def test_the_printed_command_extends_a_sweep_that_named_no_seed(tmp_path):
     small += ["hardware=sim_ethernet", "hardware.num_workers=2", "budget.until_target=true", "budget.observations=2"]
     small += ["algorithm=all_reduce", "target.loss=0.1", "baseline=none", "tracking=files", "hydra.sweeper.n_jobs=1"]
     first = command("-m", *small, "algorithm.learning_rate=0.1,0.103,0.05", runs_dir=tmp_path)
-    (printed,) = re.findall(r"^to decide: one seed does not decide this, so run 5, .*? (-m .*)", first.stdout, re.M)
+    (printed,) = re.findall(r"^doubt +One seed cannot .*5 seeds.*\nnext .*? (-m .*)", first.stdout, re.M)
     second = command(*shlex.split(printed))
     assert second.returncode == 0 and "grows from 3 to 11 jobs" in second.stdout, second.stdout + second.stderr
     assert "one seed" not in second.stdout and len(list(tmp_path.rglob("manifest.json"))) == 11

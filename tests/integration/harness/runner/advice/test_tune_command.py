@@ -40,10 +40,10 @@ def test_the_last_advice_of_a_sweep_tunes_all_its_rows(tmp_path, monkeypatch, ta
     assert done.returncode == 0, done.stderr
     lines = done.stdout.splitlines()
     details = next(number for number, line in enumerate(lines) if line.startswith("details "))
-    assert done.stdout.count(FAIR) == 1 and FAIR in lines[details - 1]
+    assert lines[details - 2].endswith(FAIR.strip()) and lines[details - 1].startswith("next ")
     assert "algorithm.learning_rate" not in done.stdout and "baseline=tuned tunes it" not in done.stdout
 
-    words = shlex.split(lines[details - 1].partition(FAIR)[2])
+    words = shlex.split(lines[details - 1])
     options = parsed(words[words.index("tune") + 1 :])
     assert options.settings == [*rows, *budget, "tracking=files"]
     monkeypatch.chdir(tmp_path)
