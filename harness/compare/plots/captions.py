@@ -12,7 +12,6 @@ SPEEDUP = "The speedup is the baseline's time to {goal} divided by the run's."
 THROUGHPUT = "The speedup in throughput is the run's samples a second divided by the baseline's."
 EFFICIENCY = "The statistical efficiency is the baseline's number of samples to {goal} divided by the run's."
 AT_ONE = "The black line at 1 is the baseline."
-IDEAL = 'On the line "ideal", the value grows in proportion to the workers.'
 WORKERS = "Where there is room, a number in colour gives the workers of a point."
 SHAPES = "The marks only tell the curves apart."
 

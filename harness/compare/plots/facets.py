@@ -36,12 +36,14 @@ def split_rows(rows: Sequence[Row], design: Design, factors: Sequence[str]) -> l
 
 
 def share_axis(axis: Axis, drawn: Sequence[Line]) -> Axis:
-    """Return a y axis whose limits hold the lines of all panels. A limit that it already has stays."""
+    """Return a y axis whose limits hold the lines of all panels, except ideal ones. A limit that it has stays."""
     places = []
     for line in drawn:
-        places += [axis.place(value) for value in (*line.y, *line.low, *line.high) if axis.can_show(value)]
+        if not line.is_ideal:
+            places += [axis.place(value) for value in (*line.y, *line.low, *line.high) if axis.can_show(value)]
     if not places:
         return axis
+    places += [axis.place(limit) for limit in axis.limits if limit is not None]
     room = ROOM * (max(places) - min(places)) or ROOM
     low = min(places) - room
     high = max(places) + room

@@ -60,6 +60,7 @@ class Line:
         is_guide: whether the name stands at the last point and not in the legend, where all guides would look alike.
         label_size: the font size of the labels.
         are_labels_optional: whether a label is left out if there is no room for it.
+        is_ideal: whether the line is a bound that `facets.share_axis` ignores, so that it may leave the plot.
     """
 
     x: Numbers
@@ -83,6 +84,7 @@ class Line:
     is_guide: bool = False
     label_size: float = FONT_SIZE - 2
     are_labels_optional: bool = False
+    is_ideal: bool = False
 
     @property
     def has_error_bars(self) -> bool:
@@ -93,6 +95,11 @@ class Line:
     def has_band(self) -> bool:
         """Whether the line has a band of some area."""
         return not self.bars and len(self.low) > 1 and any(map(is_spread, self.low, self.high))
+
+
+def draw_ideal(x: Numbers, y: Numbers) -> Line:
+    """Return the line "ideal", which does not stretch an axis."""
+    return Line(x, y, "ideal", GREY, "dot", width=1, is_ideal=True)
 
 
 def is_spread(low: float, high: float) -> bool:
@@ -140,6 +147,8 @@ def plan_lines(
     """
     if x.log:
         drawn = [_clip_to_positive_x(line) for line in drawn if max(line.x, default=0) > 0]
+    top = y.limits[1] or math.inf
+    drawn = [line for line in drawn if not (line.is_ideal and min(line.y) > top)]  # the legend names only what is seen
     drawn = [*drawn, *(Line((), (), remark, "#FFFFFF") for remark in remarks)]  # a white line shows only its name
     is_crowded = sum(line.sparse for line in drawn) > CROWDED
     layout: dict[str, Any] = {"template": TEMPLATE, "height": HEIGHT * (1.5 if is_crowded else 1), **titled(title)}

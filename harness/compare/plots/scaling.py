@@ -6,11 +6,11 @@ from dataclasses import replace
 import numpy as np
 import plotly.graph_objects as go
 
-from harness.compare.plots import captions
-from harness.compare.plots.lines import Line, Stroke, lines
+from harness.compare.plots import captions, facets
+from harness.compare.plots.lines import Line, Stroke, draw_ideal, lines
 from harness.compare.plots.looks import Look, series, workers_axis
 from harness.compare.plots.selection import Selection
-from harness.compare.plots.style import GREY, INK, Axis
+from harness.compare.plots.style import INK, Axis
 from harness.compare.ranking.laws import Law, amdahl, universal
 from harness.compare.ranking.lines import SPEEDUPS
 from harness.compare.ranking.rows import Table
@@ -42,11 +42,10 @@ def parallel_efficiency(table: Table) -> go.Figure | None:
     drawn = [_draw_series(group, "throughput", per_worker=True) for group in groups]
     x = workers_axis(selection.kept)
     ends = [min(x.ticks), max(x.ticks)]
-    y = Axis("parallel efficiency", limits=(0, None))
-    ideal = Line(ends, [1, 1], "ideal", GREY, "dot", width=1)
+    y = facets.share_axis(Axis("parallel efficiency", limits=(0, None)), drawn)
+    ideal = draw_ideal(ends, [1, 1])
     sentences = ["The parallel efficiency is the speedup in throughput divided by the ideal one."]
     sentences += _describe_series(drawn, selection.kept)
-    sentences.append("On the dotted line at 1, parallelism costs nothing. Below it, workers lose time to each other.")
     return selection.noted(captions.add_caption(lines([ideal, *drawn], x, y, "Efficiency of each worker"), sentences))
 
 
@@ -66,11 +65,12 @@ def _plot_speedups(table: Table, name: str, title: str, meaning: str) -> go.Figu
     # All fits of a law share the legend entry of the first one drawn. So draw a one-point line in neutral black first.
     legend_keys = {fit.name: replace(fit, x=fit.x[:1], y=fit.y[:1], colour=INK) for fit in fits}
     ideal = [end / _count_baseline_workers(groups[0][0]) for end in ends]
-    drawn = [Line(ends, ideal, "ideal", GREY, "dot", width=1), Line(ends, [1, 1], "baseline", INK, width=1)]
+    drawn = [draw_ideal(ends, ideal), Line(ends, [1, 1], "baseline", INK, width=1)]
     drawn += [_draw_series(group, name) for group in groups]
     axis_title = "speedup" if selection.kept[0].is_beside_real else "speedup (simulated)"
-    figure = lines([*drawn, *legend_keys.values(), *fits], x, Axis(axis_title, log=True, suffix="x"), title)
-    sentences = [meaning, *_describe_series(drawn, selection.kept), captions.AT_ONE, captions.IDEAL]
+    y = facets.share_axis(Axis(axis_title, log=True, suffix="x"), [*drawn, *fits])
+    figure = lines([*drawn, *legend_keys.values(), *fits], x, y, title)
+    sentences = [meaning, *_describe_series(drawn, selection.kept), captions.AT_ONE]
     if fits:
         sentences.append("A law is fitted to the points of its colour, and continued to twice as many workers.")
     return selection.noted(captions.add_caption(figure, sentences))

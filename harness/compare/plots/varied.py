@@ -15,13 +15,13 @@ import plotly.graph_objects as go
 from harness.compare.grouping.cells import Cell
 from harness.compare.plots import captions, facets
 from harness.compare.plots.bars import Bar, draw_paired_bars
-from harness.compare.plots.lines import Line, Plan, is_spread, plan_lines
+from harness.compare.plots.lines import Line, Plan, draw_ideal, is_spread, plan_lines
 from harness.compare.plots.looks import PALETTE, choose_colour, choose_shape, looks
 from harness.compare.plots.measures import Measure, Reading, measure_result
 from harness.compare.plots.panels import join_facets
 from harness.compare.plots.scaling import FITS
 from harness.compare.plots.selection import note_left_out
-from harness.compare.plots.style import FONT_SIZE, GREY, INK, Axis
+from harness.compare.plots.style import FONT_SIZE, INK, Axis
 from harness.compare.ranking import lines as results
 from harness.compare.ranking.laws import amdahl
 from harness.compare.ranking.lines import TARGET
@@ -219,9 +219,7 @@ def _draw_lines(
     edge = _find_edge(measure, [reading for _, reading in readings])
     drawn = {heading: _list_lines(sweep, shown, measure, styles, edge) for heading, shown in panels.items()}
     all_lines = list(chain.from_iterable(drawn.values()))
-    y = measure.axis
-    if len(panels) > 1:
-        y = facets.share_axis(y, all_lines)
+    y = facets.share_axis(measure.axis, all_lines)
     missed = "* target missed" if sweep.lines[0].key == TARGET else "* no target"
     remarks = []
     for meaning in (missed, "! disturbed", "? doubtful"):
@@ -244,8 +242,6 @@ def _describe_lines(sweep: Sweep, drawn: Sequence[Line], cells: Sequence[Cell]) 
     sentences += [captions.describe_spread(drawn, cells), captions.describe_clocks(drawn)]
     if any(line.marks == "cross" for line in drawn):
         sentences.append("A cross stands for runs that failed, and its height is no value.")
-    if any(line.is_guide for line in drawn):
-        sentences.append(captions.IDEAL)
     if any(line.name == AMDAHL for line in drawn):
         sentences.append(f"{AMDAHL} is fitted to the points of its colour.")
     if any(line.name == FORMULA for line in drawn):
@@ -312,7 +308,7 @@ def _draw_laws(readings: dict[Any, Reading], measure: Measure, ends: Sequence[fl
     held_means = {count: reading.mean for count, reading in readings.items() if "*" not in reading.marks}
     if measure.baseline or held_means:
         per_worker = measure.baseline or held_means[min(held_means)] / min(held_means)
-        yield Line(ends, [per_worker * end for end in ends], "ideal", GREY, "dot", width=1, is_guide=True)
+        yield draw_ideal(ends, [per_worker * end for end in ends])
     law = amdahl(list(held_means), list(held_means.values()))
     if law and law.contention < 1 and law.is_close(list(held_means), list(held_means.values()), FITS):
         counts = np.geomspace(min(held_means), ends[1], 30)

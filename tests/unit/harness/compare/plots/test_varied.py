@@ -1,6 +1,7 @@
 """Figures of sweeps: the result over a varied number, one colour for an algorithm, and logarithmic time."""
 
 import pytest
+from planted_sweeps import Study
 from trained_runs import curve, write_trained
 
 import twinclock
@@ -94,3 +95,14 @@ def test_all_panels_get_a_logarithmic_time_axis_if_one_needs_it(tmp_path):
             write_trained(tmp_path / f"{name} {latency_s}", name, curve(2, epoch_s, rows=10), config=config)
     figure = twinclock.compare(tmp_path).figures["loss_over_time"]
     assert [axis.type for axis in figure.select_xaxes()] == ["log", "log"]
+
+
+@pytest.mark.parametrize(("workers", "is_ideal_seen"), [((1, 4, 16), True), ((4, 8, 16), False)])
+def test_the_ideal_line_does_not_stretch_an_axis_and_is_named_only_where_it_is_seen(tmp_path, workers, is_ideal_seen):
+    study = Study(tmp_path)
+    for count, speedup in zip(workers, (0.9, 1.5, 1.8), strict=True):
+        study.add("ddp", 1 / speedup, workers=count)
+    figures = study.compare().figures
+    for name in ("speedup_over_workers", "throughput_over_workers", "time_speedup", "throughput_speedup"):
+        assert 1.8 < 10 ** figures[name].layout.yaxis.range[1] < 2.5, name
+        assert ("ideal" in [trace.name for trace in figures[name].data if trace.showlegend]) == is_ideal_seen, name
