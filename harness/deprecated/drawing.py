@@ -1,11 +1,12 @@
-"""Helpers for pictures with matplotlib, which has to be installed. `harness.compare.plots` has replaced them."""
+"""Helpers for pictures that `harness.compare.plots` has replaced. Those with axes need matplotlib to be installed."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from harness.compare.plots.style import BLUE, GREEN, GREY, ORANGE, PURPLE, RED, SKY, bits_per_s, seconds  # noqa: F401
+from harness.records.colours import mix_colour
 
 Axes = Any
 STYLE: dict[Any, Any] = {
@@ -29,6 +30,22 @@ STYLE: dict[Any, Any] = {
     "lines.markersize": 4,
 }
 PANEL_INCHES = (4.4, 3.2)
+PALEST = 0.78  # the largest fraction of white in a shade of a colour
+
+
+def paler(colours: Sequence[str], keys: Iterable[Hashable]) -> list[str]:
+    """Return the colours, each made paler for every different key that has used the same colour before.
+
+    >>> paler(["#000000", "#000000", "#0072B2", "#000000"], "abca")
+    ['#000000', '#505050', '#0072B2', '#000000']
+    """
+    keys_by_colour: dict[str, dict[Hashable, int]] = {}
+    shades = []
+    for colour, key in zip(colours, keys, strict=True):
+        places = keys_by_colour.setdefault(colour, {})
+        place = places.setdefault(key, len(places))
+        shades.append(mix_colour(colour, PALEST * (1 - 0.6**place)) if place else colour)
+    return shades
 
 
 @contextmanager

@@ -654,6 +654,8 @@ MOVED = {
     "harness.compare.machines": "harness.compare.grouping.machines",
     "harness.compare.partners": "harness.compare.text.partners",
     "harness.compare.plots.curves:POINTS": "harness.compare.plots.averaging:POINTS",
+    "harness.compare.plots.looks:PALEST": "harness.deprecated.drawing:PALEST",
+    "harness.compare.plots.looks:paler": "harness.deprecated.drawing:paler",
     "harness.compare.quantities": "harness.compare.grouping.quantities",
     "harness.compare.ranking:*": "harness.compare.ranking.rows",
     "harness.compare.ranking:COMMON": "harness.compare.ranking.lines:COMMON",

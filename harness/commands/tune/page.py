@@ -4,7 +4,6 @@ import math
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from html import escape
-from itertools import cycle
 from pathlib import Path
 
 import numpy as np
@@ -18,13 +17,14 @@ from harness.commands.tune.study import grouped
 from harness.compare.grouping.statistics import Interval, geometric_mean
 from harness.compare.plots.captions import add_caption, get_caption
 from harness.compare.plots.lines import Line, Stroke, lines
-from harness.compare.plots.looks import PALETTE, SHAPES
+from harness.compare.plots.looks import choose_shape
 from harness.compare.plots.style import INK, Axis, mark_timed, pale
 from harness.compare.ranking.rows import Table
 from harness.compare.reports import report
 from harness.compare.reports.export import Captioned, write_drawn
 from harness.compare.text.answer import headlines
 from harness.compare.text.sentences import join_words
+from harness.records.colours import shade_variants
 
 READING = {  # what each figure always shows; `_describe_lines` explains the rest
     "speedup_over_workers": "The speedup is the tuned baseline's time to the target divided by that of the runs with "
@@ -109,14 +109,17 @@ def _caption_figures(answers: Sequence[Answered]) -> dict[str, Captioned]:
 
 def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figure]:
     """Return the figures that only a tuning has, by name. An algorithm on a machine looks the same in all of them."""
-    ranked = sorted(scalings, key=lambda scaling: min(map(contest.rows.index, scaling.rows)))  # the order of the panels
+    ordered = sorted(scalings, key=lambda scaling: scaling.series)
+    shades = shade_variants([(scaling.series[0], scaling.series) for scaling in ordered])
     speedups: list[Line] = []
     rates: list[Line] = []
     steps: list[Line] = []
     counts = {row.num_workers for row in contest.rows}
-    for number, (scaling, colour, shape) in enumerate(zip(ranked, cycle(PALETTE), cycle(SHAPES))):
+    for number, scaling in enumerate(ordered):
+        colour = shades[scaling.series]
+        shape = choose_shape(number)
         name = words.name_of(scaling, scalings)
-        shift = APART ** (number - (len(ranked) - 1) / 2)
+        shift = APART ** (number - (len(ordered) - 1) / 2)
         speedups += _draw_speedups(contest, scaling, name, colour, shape, shift)
         rates += _draw_rates(scaling, name, colour, shape)
         steps += _draw_steps(scaling, name, colour, shape, shift)
@@ -164,9 +167,6 @@ def _describe_lines(shown: Sequence[Line]) -> list[str]:
         sentences.append("Error bars are 95% intervals over the seeds.")
     if any(line.marks == "hollow" for line in shown):
         sentences.append("Hollow marks are predictions.")
-    full_colours = {colour.lower() for colour in (*PALETTE, INK)}
-    if any(line.colour.lower() not in full_colours for line in shown):
-        sentences.append("Paler lines have fewer workers.")
     if any(line.stroke == "dot" for line in shown):
         sentences.append("A dotted curve is the fit of the critical batch size.")
     if any(line.width == CRITICAL_WIDTH for line in shown):

@@ -14,7 +14,16 @@ import plotly.graph_objects as go
 from harness.compare.plots import captions, facets
 from harness.compare.plots.averaging import Curve, curve, smooth_if_noisy
 from harness.compare.plots.lines import Line, Plan, plan_lines
-from harness.compare.plots.looks import Look, choose_shape, clock, foremost, legend_group, legend_keys, list_clock_keys
+from harness.compare.plots.looks import (
+    Look,
+    choose_shape,
+    clock,
+    foremost,
+    legend_group,
+    legend_keys,
+    list_clock_keys,
+    order_by_settings,
+)
 from harness.compare.plots.panels import join_facets
 from harness.compare.plots.selection import Selection
 from harness.compare.plots.style import BYTES, GREY, INK, Axis, pale, unit
@@ -107,7 +116,7 @@ def draw_curves(table: Table, over: str, key: str = "") -> go.Figure | None:
 
     baseline_curves = _average_baselines(table, axes)
     baselines = _draw_baselines(table, baseline_curves, axes)
-    methods = list(dict.fromkeys(table.design.name_method(look.cell) for look in selection.kept))
+    methods = list_methods(table, selection.kept)
     drawn: dict[str, tuple[list[Line], list[Line]]] = {}  # the lines and the legend's entries of each panel
     for heading, panel in panels.items():
         shown = [look for look in panel if curves.get(id(look.cell))]
@@ -184,6 +193,12 @@ def split_into_panels(table: Table, selection: Selection) -> dict[str, list[Look
     shown_ids = {id(look) for panel in panels.values() for look in panel}
     selection.keep(lambda look: id(look) in shown_ids, f"only {facets.MOST} panels fit")
     return panels
+
+
+def list_methods(table: Table, shown: Sequence[Look]) -> list[str]:
+    """Return the names of the methods of some cells, in the order in which they get their shapes."""
+    cells = sorted((look.cell for look in shown), key=lambda cell: order_by_settings(cell, table.design))
+    return list(dict.fromkeys(map(table.design.name_method, cells)))
 
 
 def group_looks(

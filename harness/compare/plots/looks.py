@@ -1,39 +1,36 @@
 """The name and the colour of each cell of a table, which are the same in all figures.
 
-Each method has a colour of its own in all tables of a comparison, so the variants of one algorithm differ in hue. A
-method is paler under the conditions in which it is slower. If there is only one method, each condition gets a colour
-instead. Twins look alike, and marks differ in shape, so that a figure can be printed in grey. Beside real runs,
-simulated ones have dashed lines and hollow marks. The baseline is black, and whatever else is grey.
+An algorithm has the same colour in every report. Its variants get shades of that colour and marks of different shapes,
+in the order of their settings and never of their ranks. Twins look alike, but beside real runs, simulated ones have
+dashed lines and hollow marks. The baseline is black, and whatever else is grey.
 """
 
 from collections import Counter
-from collections.abc import Hashable, Iterable, Sequence
-from colorsys import hls_to_rgb
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, Literal
 
 from harness.compare.grouping.cells import Cell
-from harness.compare.grouping.design import count_workers
+from harness.compare.grouping.design import Design, count_workers, order_value
 from harness.compare.grouping.machines import ANOTHER
 from harness.compare.plots.lines import Line
-from harness.compare.plots.style import BLUE, GREEN, GREY, ORANGE, PURPLE, RED, Axis, pale
+from harness.compare.plots.style import GREY, Axis
 from harness.compare.ranking import lines as results
 from harness.compare.ranking.rows import Row, Table
 from harness.compare.reading.labels import drop_settings, shorten_labels
 from harness.compare.reading.options import spell_label
 from harness.compare.reading.settings import HOSTS
 from harness.compare.text.partners import name_algorithm
+from harness.records.colours import USUAL, shade_variants
 
-# Sky blue is left out, since it looks like a pale shade of blue.
-PALETTE = BLUE, ORANGE, GREEN, RED, PURPLE, "#442299", "#99992B", "#881144", "#00BBCC", "#664411"
+PALETTE = tuple(USUAL.values())
 SHAPES = ("circle", "square", "triangle-up", "diamond", "triangle-down", "cross", "star", "x", "pentagon", "hourglass")
 COMPUTING = "#333333"
 COMMUNICATING = "#8C8C8C"
 WAITING = "#C4C4C4"
 OTHER = "#E8E8E8"
 LOADING = "#5F5F5F"
-PALEST = 0.78  # the largest fraction of white in a shade of a colour
 
 
 @dataclass(frozen=True)
@@ -110,39 +107,25 @@ def twins(table: Table) -> list[Look]:
 def _list_looks(table: Table) -> list[Look]:
     """Return a `Look` for each line of each row, so that a cell with several twins has several."""
     colour_by_row = colours(table)
-    method_colours = [colour_by_row[id(row)] for row in table.rows]
-    pairs = _identify_pairs(table.rows)
-    pair_numbers = {pair: number for number, pair in enumerate(dict.fromkeys(pairs))}
-    if len(set(colour_by_row.values())) == 1:  # there is only one method, so each condition gets a colour
-        tints = [choose_colour(pair_numbers[pair]) for pair in pairs]
-        shades = list(map(choose_colour, range(len(pairs))))
-    else:
-        tints = paler(method_colours, pairs)
-        shades = paler(method_colours, range(len(pairs)))
+    rows = sorted(table.rows, key=lambda row: order_by_settings(row.last_cell, table.design))
+    pair_by_row = dict(zip(map(id, rows), _identify_pairs(rows), strict=True))
+    pairs = list(dict.fromkeys(pair_by_row.values()))
+    tints = shade_variants([(row.last_cell.option, pair_by_row[id(row)]) for row in rows])
+    shades = shade_variants([(row.last_cell.option, id(row)) for row in rows])
     names = _name_cells(table)
     has_real = any(row.real for row in table.rows)
     all_looks = []
-    for place, row in enumerate(table.rows):
-        symbol = choose_shape(pair_numbers[pairs[place]])
-        appearance = method_colours[place], shades[place], tints[place], symbol
+    for row in table.rows:
+        pair = pair_by_row[id(row)]
+        appearance = colour_by_row[id(row)], shades[id(row)], tints[pair], choose_shape(pairs.index(pair))
         for line in row.lines:
             all_looks.append(Look(row, line, *names[id(line.cell)], *appearance, is_beside_real=has_real))
     return all_looks
 
 
-def paler(colours: Sequence[str], keys: Iterable[Hashable]) -> list[str]:
-    """Return the colours, each made paler for every different key that has used the same colour before.
-
-    >>> paler(["#000000", "#000000", "#0072B2", "#000000"], "abca")
-    ['#000000', '#505050', '#0072B2', '#000000']
-    """
-    keys_by_colour: dict[str, dict[Hashable, int]] = {}
-    shades = []
-    for colour, key in zip(colours, keys, strict=True):
-        places = keys_by_colour.setdefault(colour, {})
-        place = places.setdefault(key, len(places))
-        shades.append(pale(colour, PALEST * (1 - 0.6**place)) if place else colour)
-    return shades
+def order_by_settings(cell: Cell, design: Design) -> list[tuple]:
+    """Return a key that sorts cells by their algorithm, and then by the values of their varied settings."""
+    return [order_value(value) for value in (cell.option, *design.get_values(cell, design.factors).values())]
 
 
 def _name_cells(table: Table) -> dict[int, tuple[str, str, str]]:
@@ -231,21 +214,11 @@ def _name_clock(look: Look) -> str:
 
 
 def colours(table: Table) -> dict[int, str]:
-    """Return the colour of the method of each row of a table and of the other tables, by the row's id.
-
-    The best variant of each algorithm gets its colour first, since it also stands for the algorithm's whole line.
-    """
+    """Return the colour of the method of each row of a table and of the other tables, by the row's id."""
     design = table.overall_design or table.design
     rows = table.all_rows if table.overall_design else table.rows
-    variant_numbers: dict[tuple, int] = {}
-    num_variants: Counter[str] = Counter()
-    for row in rows:
-        method = design.identify_method(row.last_cell)
-        if method not in variant_numbers:
-            variant_numbers[method] = num_variants[row.last_cell.option]
-            num_variants[row.last_cell.option] += 1
-    ordered = sorted(variant_numbers, key=lambda method: variant_numbers[method] > 0)  # the best variants come first
-    by_method = {method: choose_colour(number) for number, method in enumerate(ordered)}
+    cells = sorted((row.last_cell for row in rows), key=lambda cell: order_by_settings(cell, design))
+    by_method = shade_variants([(cell.option, design.identify_method(cell)) for cell in cells])
     return {id(row): by_method[design.identify_method(row.last_cell)] for row in rows}
 
 
@@ -266,14 +239,6 @@ def _identify_pairs(rows: Sequence[Row]) -> list[tuple[str, str]]:
 def choose_shape(number: int) -> str:
     """Return one of `SHAPES`, which repeat."""
     return SHAPES[number % len(SHAPES)]
-
-
-def choose_colour(number: int) -> str:
-    """Return a colour of the palette or, once it is exhausted, hues that are a golden angle apart."""
-    if number < len(PALETTE):
-        return PALETTE[number]
-    levels = hls_to_rgb(number * 0.381966 % 1, 0.3 + 0.1 * (number % 3), 0.7)
-    return "#" + bytes(round(255 * level) for level in levels).hex()
 
 
 def series(found: Sequence[Look]) -> list[list[Look]]:

@@ -13,7 +13,7 @@ import plotly.graph_objects as go
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.plots import captions, facets
-from harness.compare.plots.curves import MOST, MOST_IN_ALL, SHOWN, group_looks, split_into_panels
+from harness.compare.plots.curves import MOST, MOST_IN_ALL, SHOWN, group_looks, list_methods, split_into_panels
 from harness.compare.plots.lines import Line, plan_lines
 from harness.compare.plots.looks import Look, foremost
 from harness.compare.plots.panels import join_facets
@@ -60,7 +60,7 @@ def _draw_ratio(table: Table, key: str) -> go.Figure | None:
     if not selection.kept:
         return None
     target = table.target
-    methods = list(dict.fromkeys(table.design.name_method(look.cell) for look in selection.kept))
+    methods = list_methods(table, selection.kept)
     drawn: dict[str, tuple[list[Line], list[Line]]] = {}  # the lines and the legend's entries of each panel
     all_lines: list[Line] = []
     for heading, panel in panels.items():

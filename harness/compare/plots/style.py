@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from harness.records.colours import mix_colour
 from harness.terminal.numbers import choose_unit
 
 # The palette of Okabe and Ito, without yellow, which is too light for a line.
@@ -101,7 +102,7 @@ def pale(colour: str, white: float) -> str:
     >>> pale("#0072B2", 0), pale("#0072B2", 0.5)
     ('#0072b2', '#80b8d8')
     """
-    return "#" + "".join(f"{round(level + white * (255 - level)):02x}" for level in bytes.fromhex(colour[1:]))
+    return mix_colour(colour, white)
 
 
 @dataclass(frozen=True)

@@ -16,7 +16,7 @@ from harness.compare.grouping.cells import Cell
 from harness.compare.plots import captions, facets
 from harness.compare.plots.bars import Bar, draw_paired_bars
 from harness.compare.plots.lines import Line, Plan, draw_ideal, is_spread, plan_lines
-from harness.compare.plots.looks import PALETTE, choose_colour, choose_shape, looks
+from harness.compare.plots.looks import choose_shape, order_by_settings
 from harness.compare.plots.measures import Measure, Reading, measure_result
 from harness.compare.plots.panels import join_facets
 from harness.compare.plots.scaling import FITS
@@ -29,6 +29,7 @@ from harness.compare.ranking.rows import Table
 from harness.compare.ranking.sweeps import Series, Sweep, find_sweeps
 from harness.compare.reading.labels import drop_unit, format_value
 from harness.compare.reading.settings import WORKERS
+from harness.records.colours import shade_variants
 from harness.terminal.numbers import format_ratio
 
 SPAN = 4  # an axis is logarithmic if its largest value is at least this many times its smallest
@@ -57,7 +58,7 @@ def result_over(table: Table, name: str) -> go.Figure | None:
 
 
 def draw_sweep(table: Table, sweep: Sweep, choose: Choose) -> go.Figure | None:
-    """Plot a quantity over a sweep of a table; None if no cell has the quantity."""
+    """Plot a quantity over a sweep; None if no cell has the quantity. Every `Plot.draw` is passed the table."""
     measure = choose(sweep.lines)
     if measure is None or not any(map(measure.read, sweep.lines)):
         return None
@@ -73,7 +74,7 @@ def draw_sweep(table: Table, sweep: Sweep, choose: Choose) -> go.Figure | None:
         for series in part.series:
             if series.pair not in pairs:
                 left_out.setdefault(f"only {most} fit", []).append(", ".join(filter(None, (series.name, heading))))
-    styles = _choose_styles(table, list(chain.from_iterable(shown.values())))
+    styles = _choose_styles(sweep, list(chain.from_iterable(shown.values())))
     readings = _read_shown_cells(shown, measure)
     cells = [line.cell for line, _ in readings]
     if sweep.is_varied:
@@ -162,20 +163,12 @@ def _choose_pairs(all_series: Sequence[Series], most: int) -> set[str]:
     return set(sorted(turns, key=turns.__getitem__)[:most])
 
 
-def _choose_styles(table: Table, shown: Sequence[Series]) -> Styles:
-    """Give each pair the colour of its best cell. Among many methods, it gets the next colour of the palette."""
-    look_by_cell = {id(look.cell): look for look in looks(table.family or table)}
-    is_crowded = len({look.colour for look in look_by_cell.values()}) > len(PALETTE)
-    styles: Styles = {}
-    for series in shown:
-        if series.pair in styles:
-            continue
-        look = look_by_cell[id(series.best.cell)]
-        colour = choose_colour(len(styles)) if is_crowded else look.colour
-        if any(style["colour"] == colour for style in styles.values()):
-            colour = look.shade
-        styles[series.pair] = {"colour": colour, "symbol": choose_shape(len(styles))}
-    return styles
+def _choose_styles(sweep: Sweep, shown: Sequence[Series]) -> Styles:
+    """Give each pair a shade of its algorithm's colour, and a shape of its own."""
+    ordered = sorted(shown, key=lambda series: order_by_settings(next(iter(series.lines.values())).cell, sweep.design))
+    shades = shade_variants([(series.best.cell.option, series.pair) for series in ordered])
+    pairs = dict.fromkeys(series.pair for series in ordered)
+    return {pair: {"colour": shades[pair], "symbol": choose_shape(number)} for number, pair in enumerate(pairs)}
 
 
 def _draw_bars(

@@ -10,10 +10,10 @@ import unicodedata
 import warnings
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from itertools import cycle
 from typing import Any
 
 from harness.records import speedup_curves
+from harness.records.colours import mix_colour, shade_variants
 from harness.records.manifest import LABEL
 from harness.records.metrics import Summary
 from harness.records.tracking.wandb_content import shorten_name
@@ -80,8 +80,7 @@ JOB_TYPES = ["real", "simulated"]  # baselines and comparisons have other job ty
 LATER_RUNS = 100  # the number of later runs for which a panel has room
 BASELINE_COLOUR = "#000000"
 FIRST_FIGURES = 4  # the number of figures of each problem that are open at first
-COLOURS = ("#0072B2", "#E69F00", "#009E73", "#D55E00", "#CC79A7", "#442299", "#99992B", "#881144", "#00BBCC", "#664411")
-SIMULATED_WHITE = 0.45  # the fraction of white in the colour of a simulated run
+SIMULATED_WHITE = 0.45  # the fraction of white in the colour of a simulated run beside real ones
 
 
 @dataclass(frozen=True)
@@ -90,7 +89,7 @@ class ShownRun:
 
     Args:
         id: the run's id on W&B.
-        series: a label that is equal for the runs of one colour, such as the algorithm.
+        series: the algorithm, with its settings in brackets if each variant is to have a shade of its own.
         row_keys: the keys that its rows have on W&B.
     """
 
@@ -299,10 +298,13 @@ def _order_runs(panels: _Panels) -> list[expr.Ordering]:
 
 
 def _colour_runs(runs: Sequence[ShownRun], baselines: Sequence[ShownBaseline]) -> dict[str, ws.RunSettings]:
-    colours = dict(zip(dict.fromkeys(run.series for run in runs), cycle(COLOURS)))
-    settings = {run.id: ws.RunSettings(color=_shade_colour(colours[run.series], run.is_simulated)) for run in runs}
-    for baseline in baselines:
-        settings[baseline.id] = ws.RunSettings(color=_shade_colour(BASELINE_COLOUR, baseline.is_simulated))
+    shades = shade_variants([(run.series.partition("(")[0], run.series) for run in runs])
+    coloured: list[tuple[ShownRun | ShownBaseline, str]] = [(run, shades[run.series]) for run in runs]
+    coloured += [(baseline, BASELINE_COLOUR) for baseline in baselines]
+    white = 0 if all(run.is_simulated for run in runs) else SIMULATED_WHITE
+    settings = {}
+    for run, colour in coloured:
+        settings[run.id] = ws.RunSettings(color=mix_colour(colour, white if run.is_simulated else 0))
     return settings
 
 
@@ -339,9 +341,3 @@ def _escape_markdown(text: str) -> str:
 def _make_section(name: str, panels: list[Any], is_open: bool, columns: int = 2) -> ws.Section:
     layout = ws.SectionLayoutSettings(columns=min(columns, len(panels)) or 1, rows=2 if len(panels) > columns else 1)
     return ws.Section(name=name, panels=panels, is_open=is_open, layout_settings=layout)
-
-
-def _shade_colour(colour: str, is_simulated: bool) -> str:
-    """Return a colour "#rrggbb", mixed with white for a simulated run."""
-    white = SIMULATED_WHITE if is_simulated else 0
-    return "#" + bytes(round(value + (255 - value) * white) for value in bytes.fromhex(colour[1:])).hex()

@@ -9,6 +9,7 @@ from trained_runs import curve, write_baseline, write_trained
 from workspace_keys import check_workspace, list_panels, read_offline_runs, select_runs
 
 from harness.commands.dashboard import dashboard, update_runs
+from harness.records.colours import colour_algorithm
 from harness.records.record import Record
 from harness.records.speedup_curves import EFFICIENCY, SPEEDUP
 from harness.records.tracking.wandb_baseline import read_info
@@ -171,7 +172,7 @@ def test_colours_follow_the_algorithm_and_rates_have_a_logarithmic_axis(tmp_path
             ids.append(Record(folder).manifest()["id"])
     spec = lay_out(tmp_path)
     colours = [spec["section"]["customRunColors"][run_id] for run_id in ids]
-    assert colours[0] == colours[1] != colours[2] == colours[3]
+    assert colours == [colour_algorithm(option).lower() for option in ("ddp", "ddp", "gossip", "gossip")]
     assert {plot["xAxisLogScale"] for plot in list_sections(spec)[1]} == {True}
 
 

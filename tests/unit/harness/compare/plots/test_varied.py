@@ -8,6 +8,7 @@ import twinclock
 from harness.compare.plots.looks import looks
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs
+from harness.records.colours import colour_algorithm
 from harness.records.record import Record
 from harness.target import Target
 
@@ -106,3 +107,37 @@ def test_the_ideal_line_does_not_stretch_an_axis_and_is_named_only_where_it_is_s
     for name in ("speedup_over_workers", "throughput_over_workers", "time_speedup", "throughput_speedup"):
         assert 1.8 < 10 ** figures[name].layout.yaxis.range[1] < 2.5, name
         assert ("ideal" in [trace.name for trace in figures[name].data if trace.showlegend]) == is_ideal_seen, name
+
+
+def list_colours(folder, epochs_s):
+    """Return the colours that each algorithm has in the figures of a sweep, given the time of its epochs."""
+    study = Study(folder)
+    for name, epoch_s in epochs_s.items():
+        for workers in (2, 4):
+            study.add(name, epoch_s, workers=workers)
+    figures = study.compare().figures
+    colours = {name: set() for name in epochs_s}
+    for figure in ("speedup_over_workers", "loss_over_epochs", "efficiency_plane"):
+        for trace in figures[figure].data:
+            if trace.legendgroup in colours or trace.name in colours:
+                colours[trace.name.partition(",")[0]].add(trace.line.color)
+    return colours
+
+
+def test_an_algorithm_has_one_colour_whatever_its_rank_and_its_rivals(tmp_path):
+    first = list_colours(tmp_path / "first", {"all_reduce": 0.25, "mine": 0.5})
+    second = list_colours(tmp_path / "second", {"another": 0.125, "mine": 0.25, "all_reduce": 0.5})
+    assert first.items() <= second.items()
+    assert [len(colours) for colours in second.values()] == [1, 1, 1] and len(set.union(*second.values())) == 3
+
+
+def test_the_shades_of_variants_follow_their_settings_and_not_their_ranks(tmp_path):
+    shades = []
+    for epochs_s in ((0.25, 0.5, 1), (0.5, 1, 0.25)):
+        study = Study(tmp_path / f"{epochs_s}")
+        for period, epoch_s in zip((2, 4, 16), epochs_s, strict=True):
+            study.add("local_sgd", epoch_s, typed={"period": period})
+        figure = study.compare().figures["loss_over_time"]
+        shades.append({trace.name: trace.line.color for trace in figure.data if trace.name.startswith("local_sgd")})
+    assert shades[0] == shades[1] and len(set(shades[0].values())) == 3
+    assert shades[0]["local_sgd(period=4)"] == colour_algorithm("local_sgd")

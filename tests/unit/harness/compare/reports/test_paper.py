@@ -120,11 +120,12 @@ def test_federated_runs_are_drawn_over_rounds(tmp_path):
     assert figures["eval_accuracy_over_rounds"].layout.xaxis.title.text == "rounds"
 
 
-def test_variants_differ_in_hue_are_solid_without_real_runs_and_are_drawn_whole(comparison):
+def test_variants_differ_in_shade_and_shape_are_solid_without_real_runs_and_are_drawn_whole(comparison):
     figure = comparison.figures["loss_over_time"]
     lines = [line for line in figure.data if line.showlegend]
-    hues = sorted(colorsys.rgb_to_hsv(*bytes.fromhex(line.line.color[1:]))[0] for line in lines)
-    assert len(lines) == 3 and min(np.diff(hues)) > 0.1 and {line.line.dash for line in lines} == {"solid"}
+    lightness = sorted(colorsys.rgb_to_hls(*bytes.fromhex(line.line.color[1:]))[1] for line in lines)  # of 255
+    assert len({line.marker.symbol for line in lines}) == 3 and min(np.diff(lightness)) > 30
+    assert {line.line.dash for line in lines} == {"solid"}
     low, high = 10 ** np.array(figure.layout.yaxis.range)
     assert figure.layout.xaxis.range is None and all(low < min(line.y) and max(line.y) < high for line in lines)
 
