@@ -8,6 +8,7 @@ from pathlib import Path
 
 import numpy as np
 import plotly.graph_objects as go
+from rich.table import Table as Grid
 
 from harness.commands.tune import lines as words
 from harness.commands.tune.answer import Contest
@@ -22,7 +23,9 @@ from harness.compare.plots.style import INK, Axis, mark_timed, pale
 from harness.compare.ranking.rows import Table
 from harness.compare.reports import report
 from harness.compare.reports.export import Captioned, write_drawn
+from harness.compare.reports.html_tables import show_ranking
 from harness.compare.text.answer import headlines
+from harness.compare.text.grids import lay_out_grid
 from harness.compare.text.sentences import join_words
 from harness.records.colours import shade_variants
 
@@ -87,10 +90,11 @@ def _list_headlines(answers: Sequence[Answered], table: Table | None) -> Iterato
 def _render_details(contest: Contest, scalings: Sequence[Scaling], clock: str) -> Iterator[str]:
     """Yield the HTML of a contest's ranking with its caveats and, folded away, of its predictions and commands."""
     caveats = [(label, text) for label, text in words.sentences(contest, scalings) if label not in HEADLINES]
-    ranking = [*_render_table(words.table(contest)), *report.show_sentences(caveats, "caveats")]
+    ranking = [*show_ranking(_lay_out_table(words.table(contest))), *report.show_sentences(caveats, "caveats")]
     yield report.fold(f"ranking{clock}", ranking, is_open=len(contest.rows) <= report.OPEN_LINES)
     if predicted := words.predictions(contest, scalings):
-        yield report.fold(f"predictions, which were neither tuned nor run{clock}", _render_table(predicted))
+        heading = f"predictions, which were neither tuned nor run{clock}"
+        yield report.fold(heading, show_ranking(_lay_out_table(predicted)))
     commands = [contest.entry(row)["command"] for row in contest.rows if row.winner.runs]
     items = [f"<li><code>{escape(line)}</code></li>" for line in commands]
     yield report.fold(f"commands{clock}", ["<ol>", *items, "</ol>"])
@@ -235,11 +239,7 @@ def _draw_steps(scaling: Scaling, name: str, colour: str, shape: str, shift: flo
         yield Line([fit.batch], [steps], name, colour, "", "ring", group=name, hover=hover)
 
 
-def _render_table(rows: Sequence[words.Cells]) -> Iterator[str]:
-    def cells(tag: str, row: words.Cells) -> str:
-        sides = {key: "left" if key in words.LEFT else "" for key in row}
-        return "".join(f'<{tag} class="{sides[key]}">{escape(row[key])}</{tag}>' for key in row)
-
-    yield f'<div class="wide"><table><thead><tr>{cells("th", {key: key for key in rows[0]})}</tr></thead><tbody>'
-    yield from (f"<tr>{cells('td', row)}</tr>" for row in rows)
-    yield "</tbody></table></div>"
+def _lay_out_table(rows: Sequence[words.Cells]) -> Grid:
+    """Return rows as a table. A heading that ends in a space aligns its column to the left."""
+    headings = {"tuned": "tuned ", " ": "  "}
+    return lay_out_grid([{headings.get(key, key): text for key, text in row.items()} for row in rows])

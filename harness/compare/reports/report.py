@@ -14,8 +14,6 @@ from importlib.resources import files
 from string import Template
 
 import plotly.graph_objects as go
-from rich.table import Table as Grid
-from rich.text import Text
 
 from harness.compare.plots.catalogue import Plot, drawn
 from harness.compare.plots.selection import left_out, omission
@@ -23,6 +21,7 @@ from harness.compare.ranking.rows import Table, tables
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped
 from harness.compare.reports.export import Captioned, name_figures
+from harness.compare.reports.html_tables import show_grid, show_ranking
 from harness.compare.text.answer import list_details, summarize
 from harness.compare.text.caveats import caveats
 from harness.compare.text.partners import versions
@@ -44,10 +43,11 @@ h1 { font-size: 24px } h2 { font-size: 20px; margin: 24px 0 8px } h3 { font-size
 .wide { overflow-x: auto }
 table { border-collapse: collapse; font-size: 13px; white-space: nowrap }
 th { font-weight: normal; color: #666; vertical-align: bottom; white-space: pre-line }
-th, td { padding: 2px 10px 2px 0; text-align: right; font-variant-numeric: tabular-nums }
-th.left, td.left { text-align: left }
+th, td { padding: 2px 5px; text-align: right; font-variant-numeric: tabular-nums }
+th.left, td.left { text-align: left } td.left { white-space: normal }
+tbody { border-top: 1px solid #bbb }
 tbody tr:hover { background: #f3f3f3 }
-.red, dt, body > details > summary { font-weight: bold }
+.red, .winner, dt, body > details > summary { font-weight: bold }
 dl { display: grid; grid-template-columns: max-content 1fr; gap: 4px 16px; background: #f5f5f5; padding: 12px 16px }
 dl.caveats { background: none; padding: 0; font-size: 13px; color: #555 }
 pre { white-space: pre-wrap; overflow-wrap: anywhere; font-size: 13px }
@@ -223,15 +223,15 @@ def _show_section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures
     (heading, ranking), *error_grids = parts(table)
     yield f"<h2>{escape(title(table))}</h2>"
     yield from show_sentences(summarize(table))
-    yield fold(heading, _show_grid(ranking), is_open=ranking.row_count <= OPEN_LINES or not plots)
+    yield fold(heading, show_ranking(ranking), is_open=ranking.row_count <= OPEN_LINES or not plots)
     yield from show_sentences(caveats(table), "caveats")
     yield from show_figures(opened, figures)
     yield from show_sentences(list_details(table), "caveats")
     winners = lay_out_winners(table)
     if winners:
-        yield fold(WINNERS, _show_grid(winners))
+        yield fold(WINNERS, show_grid(winners))
     for other_heading, grid in error_grids:
-        yield fold(other_heading, _show_grid(grid))
+        yield fold(other_heading, show_grid(grid))
     notes = list(conclusions(table))
     if notes:
         yield fold("the simulator's choices, and runs that could not be compared", _show_list(notes))
@@ -273,20 +273,6 @@ def fold(heading: str, content: Iterable[str], is_open: bool = False) -> str:
     """Return lines of HTML below a heading, a click on which shows or hides them."""
     opening = "<details open>" if is_open else "<details>"
     return "\n".join([f"{opening}<summary>{escape(heading)}</summary>", *content, "</details>"])
-
-
-def _show_grid(grid: Grid) -> Iterator[str]:
-    """Convert a terminal table to lines of HTML."""
-    sides = ["left" if column.justify == "left" else "right" for column in grid.columns]
-    heads = [_show_cell("th", side, Text(str(column.header))) for side, column in zip(sides, grid.columns, strict=True)]
-    yield f'<div class="wide"><table><thead><tr>{"".join(heads)}</tr></thead><tbody>'
-    for row in zip(*(column.cells for column in grid.columns), strict=True):
-        yield f"<tr>{''.join(_show_cell('td', side, text) for side, text in zip(sides, row, strict=True))}</tr>"
-    yield "</tbody></table></div>"
-
-
-def _show_cell(tag: str, side: str, text: Text) -> str:
-    return f'<{tag} class="{side} {text.style}">{escape(text.plain)}</{tag}>'
 
 
 def _show_list(sentences: Iterable[str]) -> Iterator[str]:

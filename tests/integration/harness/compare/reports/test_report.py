@@ -6,6 +6,7 @@ from html import unescape
 import pytest
 from devtools import opened
 from patience import wait_for
+from planted_sweeps import Study
 from run_folders import write_run
 from studies import write_planted, write_study
 
@@ -87,15 +88,56 @@ def test_user_text_in_the_report_is_escaped(browser, tmp_path):
         assert page.complaints == []
 
 
-def test_the_html_tables_match_the_terminals_and_need_no_javascript(tmp_path):
+def read_ranking(folder):
+    """Return the rows of each body of a report's first table: their cells by heading, and whether they are bold."""
+    table = re.findall("<table>.*?</table>", html(*read_runs([folder])), re.DOTALL)[0]
+    headings = [" ".join(heading.split()) for heading in re.findall("<th [^>]*>([^<]*)", table)]
+    bodies = []
+    for body in table.split("<tbody>")[1:]:
+        rows = []
+        for row in body.split("<tr")[1:]:
+            cells = map(unescape, re.findall("<td[^>]*>([^<]*)", row))
+            rows.append(dict(zip(headings, cells, strict=True)) | {"bold": row.startswith(' class="winner"')})
+        bodies.append(rows)
+    return bodies
+
+
+def test_the_html_tables_have_the_terminals_numbers_and_need_no_javascript(tmp_path):
     study = write_study(tmp_path / "runs", ("all_reduce",), workers=(2,), seeds=(0, 1), rows=3)
     text = report(study, tmp_path / "report.html").read_text().partition("<script")[0]
-    cells = [unescape(cell) for cell in re.findall(r"<td[^>]*>([^<]*)</td>", text)]
-    runs, _ = read_runs([study])
-    (table,) = tables(runs)
-    printed = [list(column.cells) for _, grid in parts(table) for column in grid.columns]
-    assert sorted(cells) == sorted(cell.plain for column in printed for cell in column)
+    cells = {unescape(cell) for cell in re.findall(r"<td[^>]*>([^<]*)</td>", text)}
+    (table,) = tables(read_runs([study])[0])
+    for _, grid in parts(table):
+        for column in grid.columns:
+            if column.header not in (" ", "sent", "memory"):  # their units stand in the headings
+                assert {cell.plain for cell in column.cells} <= cells, column.header
     assert text.index("<dt>conclusion") < text.index("<table>") < text.index("<figure")
+
+
+def test_the_ranking_has_units_in_its_headings_a_body_for_each_number_of_workers_and_bold_winners(tmp_path):
+    study = Study(tmp_path)
+    for workers, epochs_s, needs in ((2, (0.5, 0.25), 2), (4, (0.125, 0.25), 2), (8, (0.125, 0.25), 30)):
+        study.add("a", epochs_s[0], needs, workers=workers, target__sent_bytes=1500)
+        study.add("b", epochs_s[1], needs, workers=workers, target__sent_bytes=2.25e6)
+    two, four, eight = read_ranking(tmp_path)
+    columns = ("algorithm", "workers", "time to target (virtual ms)", "sent (kB)", "bold")
+    assert [tuple(map(row.get, columns)) for row in two + four] == [
+        ("b", "2", "500", "2,250", True),
+        ("a", "2", "1,000", "1.5", False),
+        ("a", "4", "250", "1.5", True),
+        ("b", "4", "500", "2,250", False),
+    ]
+    assert [row["bold"] for row in eight] == [False, False]  # both have missed the target
+
+
+@pytest.mark.slow
+def test_a_ranking_of_twins_with_long_names_fits_1280_pixels(browser, tmp_path):
+    names = ("parameter_server(staleness_bound=16,learning_rate=0.0125,compression=top_k,momentum=0.9)", "hogwild")
+    study = write_study(tmp_path / "runs", names, workers=(2, 16), seeds=(0, 1), rows=3)
+    with opened(browser, report(study, tmp_path / "report.html")) as page:
+        page.resize(1280, 800)
+        frame = "document.querySelector('div.wide')"
+        assert 0 < page.run(f"{frame}.scrollWidth") == page.run(f"{frame}.clientWidth")
 
 
 def list_open_headings(text):
