@@ -30,6 +30,8 @@ STYLE: dict[Any, Any] = {
     "lines.markersize": 4,
 }
 PANEL_INCHES = (4.4, 3.2)
+MEANS = ""
+OVER_SETTING = "If the best point is at an end of the axis, try further values."
 PALEST = 0.78  # the largest fraction of white in a shade of a colour
 
 

@@ -653,6 +653,8 @@ MOVED = {
     "harness.compare.limits": "harness.compare.text.limits",
     "harness.compare.machines": "harness.compare.grouping.machines",
     "harness.compare.partners": "harness.compare.text.partners",
+    "harness.compare.plots.catalogue:MEANS": "harness.deprecated.drawing:MEANS",
+    "harness.compare.plots.catalogue:OVER_SETTING": "harness.deprecated.drawing:OVER_SETTING",
     "harness.compare.plots.curves:POINTS": "harness.compare.plots.averaging:POINTS",
     "harness.compare.plots.looks:PALEST": "harness.deprecated.drawing:PALEST",
     "harness.compare.plots.looks:paler": "harness.deprecated.drawing:paler",

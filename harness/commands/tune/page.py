@@ -1,7 +1,7 @@
 """The report of a tuning: its figures, and one HTML file that works offline."""
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from html import escape
 from pathlib import Path
@@ -16,10 +16,10 @@ from harness.commands.tune.panels import draw_panels, rank_winners
 from harness.commands.tune.scaling import Scaling
 from harness.commands.tune.study import grouped
 from harness.compare.grouping.statistics import Interval, geometric_mean
-from harness.compare.plots.captions import add_caption, get_caption
+from harness.compare.plots.captions import add_caption, get_caption, get_doubts
 from harness.compare.plots.lines import Line, Stroke, lines
 from harness.compare.plots.looks import choose_shape
-from harness.compare.plots.style import INK, Axis, mark_timed, pale
+from harness.compare.plots.style import GREY, INK, Axis, mark_timed, pale
 from harness.compare.ranking.rows import Table
 from harness.compare.reports import report
 from harness.compare.reports.export import Captioned, write_drawn
@@ -29,11 +29,11 @@ from harness.compare.text.grids import lay_out_grid
 from harness.compare.text.sentences import join_words
 from harness.records.colours import shade_variants
 
-READING = {  # what each figure always shows; `_describe_lines` explains the rest
-    "speedup_over_workers": "The speedup is the tuned baseline's time to the target divided by that of the runs with "
-    "fresh seeds. The black line at 1 is the baseline.",
-    "epochs_over_learning_rate": "The points are trials that held the target, and rings are the winners.",
-    "steps_over_batch": "The points are the runs with fresh seeds.",
+READING = {  # the caption of each figure
+    "speedup_over_workers": "Each point shows the tuned baseline's time to the target divided by that of the runs with "
+    "fresh seeds.",
+    "epochs_over_learning_rate": "Each point shows the epochs of a trial that held the target.",
+    "steps_over_batch": "Each point shows the steps that the runs with fresh seeds need to the target.",
 }
 APART = 1.025  # the factor between the marks of two algorithms at one x, whose bars would otherwise hide each other
 CRITICAL_WIDTH = 3  # the width in pixels of the interval of a critical batch size
@@ -50,11 +50,13 @@ def page(answers: Sequence[Answered]) -> str:
         contests = [contest for contest, _ in of_problem]
         table = rank_winners(contests)
         body.append(f"<h2>{escape(words.title_of_problem(contests))}</h2>")
-        body += report.show_sentences(_list_headlines(of_problem, table))
-        body += report.show_figures(draw_panels(table), drawn)
+        body += report.show_sentences(_list_headlines(of_problem))
+        panels = draw_panels(table)
+        body += report.show_figures(panels, drawn)
         for contest, scalings in of_problem:
             clock = f", {contest.setup.hardware.kind}" if len(of_problem) > 1 else ""
             body += _render_details(contest, scalings, clock)
+        body += report.fold_details(_list_details(table, panels))
         body += report.fold_figures(_caption_figures(of_problem), drawn)
     problems = dict.fromkeys(contest.setup.choices["problem"] for contest, _ in answers)
     return report.page(f"Tuning on {join_words(list(problems))}", body, drawn)
@@ -78,13 +80,21 @@ def _group_by_problem(answers: Sequence[Answered]) -> list[list[Answered]]:
     return grouped(answers, lambda answer: answer[0].rows[0].winner.row.contest[:2])  # by problem and target, not clock
 
 
-def _list_headlines(answers: Sequence[Answered], table: Table | None) -> Iterator[tuple[str, str]]:
-    """Yield at most five lines: the fastest row and the baseline of each clock, and the verdict on the simulator."""
+def _list_headlines(answers: Sequence[Answered]) -> Iterator[tuple[str, str]]:
+    """Yield the lines about the fastest row and the baseline of each clock."""
     for contest, scalings in answers:
         clock = f", {contest.setup.hardware.kind}" if len(answers) > 1 else ""
         yield from ((label + clock, text) for label, text in words.sentences(contest, scalings) if label in HEADLINES)
-    if table and len(answers) > 1:
-        yield from ((label, text) for label, text in headlines(table) if label == "simulator")
+
+
+def _list_details(table: Table | None, panels: Mapping[str, Captioned]) -> list[tuple[str, str]]:
+    """Return the verdict on the simulator if both clocks were tuned, and the caveats of the panels."""
+    details = []
+    if table and table.on("real") and table.on("simulated"):
+        details += [(label, text) for label, text in headlines(table) if label == "simulator"]
+    for _, figure in panels.values():
+        details += [("figures", doubt) for doubt in get_doubts(figure)]
+    return list(dict.fromkeys(details))
 
 
 def _render_details(contest: Contest, scalings: Sequence[Scaling], clock: str) -> Iterator[str]:
@@ -156,26 +166,25 @@ def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figur
     for name, (shown, x, y, title) in parts.items():
         if not shown:
             continue
-        has_intervals = name == "speedup_over_workers" and any(line.has_error_bars for line in shown)
-        figure = lines(shown, x, y, f"{title}, with 95% intervals" if has_intervals else title)
-        drawn[name] = add_caption(figure, [READING[name], *_describe_lines(shown)])
+        remarks = ["error bars: 95% intervals"] if any(line.has_error_bars for line in shown) else []
+        drawn[name] = add_caption(
+            lines(shown, x, y, title, keys=_list_keys(shown, name), remarks=remarks), READING[name]
+        )
         if contest.setup.timed_as is not None:
             mark_timed(drawn[name], contest.setup.choices["timed_as"])
     return drawn
 
 
-def _describe_lines(shown: Sequence[Line]) -> list[str]:
-    """Return a sentence for each kind of thing that only some figures of a tuning have."""
-    sentences = []
-    if any(line.has_error_bars for line in shown):
-        sentences.append("Error bars are 95% intervals over the seeds.")
-    if any(line.marks == "hollow" for line in shown):
-        sentences.append("Hollow marks are predictions.")
+def _list_keys(shown: Sequence[Line], name: str) -> list[Line]:
+    """Return the legend's entries for the rings and the dotted fits of the figure with this name."""
+    keys = []
     if any(line.stroke == "dot" for line in shown):
-        sentences.append("A dotted curve is the fit of the critical batch size.")
+        keys.append(Line((), (), "fit", GREY, "dot", width=1.5))
     if any(line.width == CRITICAL_WIDTH for line in shown):
-        sentences.append("Its ring is that batch size, and the horizontal bar is the interval of it.")
-    return sentences
+        keys.append(Line((), (), "critical batch size, with its interval", GREY, marks="ring", width=CRITICAL_WIDTH))
+    if name == "epochs_over_learning_rate":
+        keys.append(Line((), (), "best rate", GREY, "", "ring"))
+    return keys
 
 
 def _draw_speedups(

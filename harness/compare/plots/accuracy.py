@@ -54,13 +54,11 @@ def predicted_and_measured(table: Table) -> go.Figure | None:
     x = Axis(f"real time of {period} ({unit_name})", log=True)
     y = Axis(f"simulated (virtual {unit_name})", log=True)
     title = f"A model of {ANOTHER} against real time" if are_all_other_machines else "Simulated against real time"
-    sentences = ["Each point compares a real setting with its simulated twin."]
-    sentences.append(f"On the dotted line their times are equal, and in the band they differ by at most {WITHIN:.0%}.")
-    if do_workers_vary:
-        sentences.append(captions.WORKERS)
+    remarks = [captions.WORKERS] if do_workers_vary else []
     if not all(map(_is_undisturbed, shown)):
-        sentences.append("With !, other programs disturbed the real runs.")
-    figure = captions.add_caption(agreement(drawn, x, y, title, WITHIN), sentences)
+        remarks.append(captions.DISTURBED)
+    caption = f"Each point compares the real time of {period} with that of its simulated twin."
+    figure = captions.add_caption(agreement(drawn, x, y, title, WITHIN, remarks), caption)
     return _select_cells(table, shown).noted(figure)
 
 
@@ -85,11 +83,9 @@ def error_over_workers(table: Table) -> go.Figure | None:
     room = max(10, 0.3 * (max(errors) - min(errors)))
     y = Axis("error of the simulated time", limits=(min(errors) - room, max(errors) + room), suffix="%")
     period = "a step" if table.period == "step" else "an epoch"
-    sentences = [f"Each point is the error of the simulated time of {period}."]
-    if any(line.has_error_bars for line in drawn):
-        sentences.append("Error bars are 95% intervals over the runs.")
-    sentences.append(f"On the dotted line there is no error, and in the grey band it is at most {TOLERANCE:.0%}.")
-    figure = captions.add_caption(lines(drawn, x, y, "The simulator's error"), sentences)
+    remarks = ["error bars: 95% intervals"] if any(line.has_error_bars for line in drawn) else []
+    caption = f"Each point shows by how much the simulated time of {period} exceeds the real one."
+    figure = captions.add_caption(lines(drawn, x, y, "The simulator's error", remarks=remarks), caption)
     return _select_cells(table, shown).noted(figure)
 
 

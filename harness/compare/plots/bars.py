@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import plotly.graph_objects as go
 
-from harness.compare.plots.lines import is_spread, plan_error_bars
+from harness.compare.plots.lines import is_spread, plan_error_bars, plan_remark
 from harness.compare.plots.style import (
     CHARACTER,
     COLOURS,
@@ -89,7 +89,13 @@ class Bar(NamedTuple):
 
 
 def draw_paired_bars(
-    drawn: Sequence[Bar], x: Axis, title: str = "", baseline: float | None = None, is_beside_real: bool = False
+    drawn: Sequence[Bar],
+    x: Axis,
+    title: str = "",
+    baseline: float | None = None,
+    is_beside_real: bool = False,
+    baseline_name: str = "baseline",
+    remarks: Sequence[str] = (),
 ) -> go.Figure:
     """Return a bar chart in which the real and the simulated bar of a name stand together.
 
@@ -99,6 +105,7 @@ def draw_paired_bars(
     Args:
         baseline: the value at which a line crosses all bars.
         is_beside_real: whether other panels have real bars, from which simulated ones must be told apart.
+        remarks: texts at the end of the legend, such as what a mark means.
     """
     rows: dict[str, int] = {}
     bars_by_kind: dict[str, list[Bar]] = {}
@@ -123,8 +130,14 @@ def draw_paired_bars(
         traces.extend(_draw_bars_of_clock(bars_by_kind[kind], places, width, is_hatched))
     if baseline is not None:
         across = {"type": "scatter", "mode": "lines", "x": [baseline] * 2, "y": [-0.5, len(rows) - 0.5]}
-        style = {"name": "baseline", "legendgroup": "baseline", "showlegend": True, "line": {"color": INK, "width": 1}}
+        style = {
+            "name": baseline_name,
+            "legendgroup": "baseline",
+            "showlegend": True,
+            "line": {"color": INK, "width": 1},
+        }
         traces.append(across | style)
+    traces += map(plan_remark, remarks)
     figure = _build_figure(traces, dict.fromkeys(rows, 0.0), {}, replace(x, limits=(0, end)), title, barmode="overlay")
     height = max(figure.layout.height, HEIGHT, 100 + BAR_PIXELS * len(rows) * len(kinds))
     right = 16 + CHARACTER * max(len(bar.label) for bar in drawn)

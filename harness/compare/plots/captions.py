@@ -1,6 +1,6 @@
-"""The caption of a figure. The function that draws a figure adds a sentence for each thing that it has drawn."""
+"""The words around a figure: a caption of one sentence, which says what it shows, and remarks for its legend."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 import plotly.graph_objects as go
 
@@ -8,81 +8,66 @@ from harness.compare.grouping.cells import Cell
 from harness.compare.plots.lines import Line
 from harness.compare.ranking.best_baseline import FROM_RECIPE, TUNED
 
-SPEEDUP = "The speedup is the baseline's time to {goal} divided by the run's."
-THROUGHPUT = "The speedup in throughput is the run's samples a second divided by the baseline's."
-EFFICIENCY = "The statistical efficiency is the baseline's number of samples to {goal} divided by the run's."
-AT_ONE = "The black line at 1 is the baseline."
-WORKERS = "Where there is room, a number in colour gives the workers of a point."
-SHAPES = "The marks only tell the curves apart."
+SPEEDUP = "the baseline's time to {goal} divided by the run's"
+THROUGHPUT = "the run's samples a second divided by the baseline's"
+EFFICIENCY = "the baseline's number of samples to {goal} divided by the run's"
+WORKERS = "numbers: workers"
+DISTURBED = "! disturbed"
 
 
-def add_caption(figure: go.Figure, sentences: Iterable[str]) -> go.Figure:
-    """Return a figure with a record of the sentences that describe it. Empty sentences are dropped."""
-    figure.layout.meta = (figure.layout.meta or {}) | {"caption": " ".join(filter(None, sentences))}
+def add_caption(figure: go.Figure, sentence: str) -> go.Figure:
+    """Return a figure with a record of the sentence that says what it shows."""
+    figure.layout.meta = (figure.layout.meta or {}) | {"caption": sentence}
     return figure
 
 
 def get_caption(figure: go.Figure) -> str:
-    """Return the sentences that describe what a figure shows; "" if it has none."""
+    """Return the sentence that says what a figure shows; "" if it has none."""
     return (figure.layout.meta or {}).get("caption", "")
 
 
-def describe_means(noun: str, cells: Sequence[Cell]) -> str:
-    """Return whether each "bar", "point" or "curve" of a figure is one run or a mean."""
+def add_doubts(figure: go.Figure, sentences: Sequence[str]) -> None:
+    """Record the caveats of a figure's numbers, for readers who get the figure without the notes of its table."""
+    figure.layout.meta = (figure.layout.meta or {}) | {"doubts": list(sentences)}
+
+
+def get_doubts(figure: go.Figure) -> Sequence[str]:
+    """Return the caveats of a figure's numbers."""
+    return (figure.layout.meta or {}).get("doubts", ())
+
+
+def write_caption(noun: str, meaning: str, cells: Sequence[Cell]) -> str:
+    """Return the sentence that says what each "bar", "point" or "curve" shows, and whether it is one run or a mean."""
     are_single = [len(cell.runs) == 1 for cell in cells]
     if all(are_single):
-        return f"Each {noun} is a single run."
-    if any(are_single):
-        return f"Each {noun} is a mean over {_name_sample(cells)}s, or a single run where there is only one."
-    return f"Each {noun} is a mean over {_name_sample(cells)}s."
+        return f"Each {noun} shows {meaning}, for a single run."
+    exception = " where there are several" if any(are_single) else ""
+    return f"Each {noun} shows {meaning}, as a mean over {name_samples(cells)}{exception}."
 
 
-def describe_range(subject: str, cells: Sequence[Cell]) -> str:
-    """Return the sentence that says what "Error bars" or "Bands" span."""
-    return f"{subject} reach from the lowest to the highest {_name_sample(cells)}."
+def explain_spread(drawn: Sequence[Line], cells: Sequence[Cell]) -> list[str]:
+    """Return the remarks of a legend on what the error bars and the bands of some lines span."""
+    remarks = []
+    if any(line.has_error_bars for line in drawn):
+        remarks.append(f"error bars: range of {name_samples(cells)}")
+    if any(line.has_band for line in drawn):
+        remarks.append(f"bands: range of {name_samples(cells)}")
+    return remarks
 
 
-def describe_spread(drawn: Sequence[Line], cells: Sequence[Cell]) -> str:
-    """Return what the error bars and the bands of some lines span; "" if the lines have neither."""
-    has_bars = any(line.has_error_bars for line in drawn)
-    has_bands = any(line.has_band for line in drawn)
-    if has_bars and has_bands:
-        return describe_range("Error bars and bands", cells)
-    if has_bars:
-        return describe_range("Error bars", cells)
-    if has_bands:
-        return describe_range("Bands", cells)
-    return ""
-
-
-def describe_clocks(drawn: Sequence[Line]) -> str:
-    """Return how simulated runs differ from real ones in a figure of lines; "" if none is drawn differently."""
-    has_dashes = any(line.stroke == "dash" and len(line.x) > 1 for line in drawn)
-    has_hollow_marks = any(line.marks == "hollow" and len(line.x) > 0 for line in drawn)
-    if has_dashes and has_hollow_marks:
-        return "Dashed lines and hollow marks are simulated."
-    if has_dashes:
-        return "Dashed lines are simulated."
-    if has_hollow_marks:
-        return "Hollow marks are simulated."
-    return ""
-
-
-def describe_tuning(cells: Sequence[Cell]) -> str:
-    """Return a sentence if the baseline of some cells is untuned; "" if it is tuned, or if that is not known."""
+def name_baseline(cells: Sequence[Cell]) -> str:
+    """Return the name of the baseline of some cells, which says so if it is known to be untuned."""
     is_tuned = set()
     for cell in cells:
         is_tuned.update(cell.values(FROM_RECIPE) or cell.values(TUNED))
     if is_tuned == {False}:
-        return "The baseline is untuned."
-    if False in is_tuned:
-        return "The baseline of some runs is untuned."
-    return ""
+        return "untuned baseline"
+    return "partly untuned baseline" if False in is_tuned else "baseline"
 
 
-def _name_sample(cells: Sequence[Cell]) -> str:
-    """Return "seed" if the runs of each cell differ in their seeds, and "run" if some repeat a seed."""
+def name_samples(cells: Sequence[Cell]) -> str:
+    """Return "seeds" if the runs of each cell differ in their seeds, and "runs" if some repeat a seed."""
     for cell in cells:
         if len({run.repetition for run in cell.runs}) < len(cell.runs):
-            return "run"
-    return "seed"
+            return "runs"
+    return "seeds"

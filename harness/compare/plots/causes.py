@@ -1,6 +1,5 @@
 """Plots that explain a cell's time: the workers' activities, the bytes sent, and the staleness of gradients."""
 
-from collections.abc import Sequence
 from itertools import zip_longest
 from typing import Literal
 
@@ -38,11 +37,10 @@ def time_shares(table: Table) -> go.Figure | None:
         labels[look.name] = _format_epoch_time(look, table.period)
     period = "a step" if table.period == "step" else "an epoch"
     x = Axis(f"% of the time of {period}", limits=(0, 100))
-    sentences = [captions.describe_means("bar", [look.cell for look in selection.kept])]
-    if any(labels.values()):
-        sentences.append(f"The number on its right is the time of {period}.")
+    meaning = f"how the workers spend {period}{' and how long it takes' if any(labels.values()) else ''}"
+    caption = captions.write_caption("bar", meaning, [look.cell for look in selection.kept])
     figure = stacked(percentages, x, "Where the time goes", COLOURS, labels)
-    return selection.noted(captions.add_caption(figure, sentences))
+    return selection.noted(captions.add_caption(figure, caption))
 
 
 def bytes_per_update(table: Table) -> go.Figure | None:
@@ -61,10 +59,9 @@ def bytes_per_update(table: Table) -> go.Figure | None:
         scaled[name] = [value / size for value in sent_bytes]
     x = Axis(f"{unit_name} that all workers send")
     colours = [look.shade for look in selection.kept]
-    sentences = [captions.describe_means("bar", [look.cell for look in selection.kept])]
-    if any(len(values) > 1 for values in scaled.values()):
-        sentences.append("Dots are single runs.")
-    return selection.noted(captions.add_caption(bars(scaled, x, "Bytes of an update", colours), sentences))
+    dots = ", and each dot those of one run" if any(len(values) > 1 for values in scaled.values()) else ""
+    caption = f"Each bar shows the mean bytes that all workers send for an update{dots}."
+    return selection.noted(captions.add_caption(bars(scaled, x, "Bytes of an update", colours), caption))
 
 
 def staleness(table: Table) -> go.Figure | None:
@@ -79,7 +76,8 @@ def staleness(table: Table) -> go.Figure | None:
     x = Axis("updates in between")
     y = Axis("fraction of all updates")
     figure = lines(drawn, x, y, "Staleness of gradients")
-    return selection.noted(captions.add_caption(figure, _describe_distributions(drawn, selection.kept)))
+    caption = "Each curve shows how many updates lie between reading the weights and applying their gradient."
+    return selection.noted(captions.add_caption(figure, caption))
 
 
 def cumulative_staleness(table: Table) -> go.Figure | None:
@@ -94,7 +92,8 @@ def cumulative_staleness(table: Table) -> go.Figure | None:
     x = Axis("updates in between, at most")
     y = Axis("fraction of all updates", limits=(0, 1))
     figure = lines(drawn, x, y, "Staleness of gradients, cumulative")
-    return selection.noted(captions.add_caption(figure, _describe_distributions(drawn, selection.kept)))
+    caption = "Each curve shows the fraction of updates with at most a given staleness, over all its runs."
+    return selection.noted(captions.add_caption(figure, caption))
 
 
 def update_times(table: Table) -> go.Figure | None:
@@ -119,16 +118,8 @@ def update_times(table: Table) -> go.Figure | None:
         drawn.append(_draw_distribution(look, np.quantile(times_s, fractions) / size, fractions, steps="after"))
     x = Axis(f"time of an update ({clock(selection.kept, name)})", log=True)
     y = Axis("fraction of all updates", limits=(0, 1))
-    sentences = ["The curves are cumulative distributions of the mean time of an update between two evaluations."]
-    sentences += _describe_distributions(drawn, selection.kept)
-    return selection.noted(captions.add_caption(lines(drawn, x, y, "How much updates vary"), sentences))
-
-
-def _describe_distributions(drawn: Sequence[Line], shown: Sequence[Look]) -> list[str]:
-    pooling = "Each curve is a single run."
-    if any(len(look.cell.runs) > 1 for look in shown):
-        pooling = "Each curve pools all runs of its setting."
-    return [pooling, captions.SHAPES, captions.describe_clocks(drawn)]
+    caption = "Each curve shows the distribution of an update's mean time between two evaluations, over all its runs."
+    return selection.noted(captions.add_caption(lines(drawn, x, y, "How much updates vary"), caption))
 
 
 def _format_epoch_time(look: Look, period: str) -> str:

@@ -114,8 +114,10 @@ def draw_curves(table: Table, over: str, key: str = "") -> go.Figure | None:
     if not selection.kept:
         return None
 
+    cells = [look.cell for look in selection.kept]
     baseline_curves = _average_baselines(table, axes)
-    baselines = _draw_baselines(table, baseline_curves, axes)
+    baseline_name = captions.name_baseline(cells)
+    baselines = _draw_baselines(table, baseline_curves, axes, baseline_name)
     methods = list_methods(table, selection.kept)
     drawn: dict[str, tuple[list[Line], list[Line]]] = {}  # the lines and the legend's entries of each panel
     for heading, panel in panels.items():
@@ -125,36 +127,22 @@ def draw_curves(table: Table, over: str, key: str = "") -> go.Figure | None:
             panel_lines = []
             for look, group in groups:
                 panel_lines += _draw_curve(look, curves[id(look.cell)], group, axes, has_band=len(shown) <= SHOWN)
+            if len(baselines) > 1:
+                keys.append(Line((), (), baseline_name, INK, width=1.5, group="baseline"))
             drawn[heading] = [*panel_lines, *baselines], keys
     all_lines = [line for panel_lines, _ in drawn.values() for line in panel_lines]
     y = _make_y_axis(axes, all_lines, selection.kept)
     is_log = any(_needs_log_axis(axes, panel_lines) for panel_lines, _ in drawn.values())
+    remarks = captions.explain_spread(all_lines, cells)
+    if any(smooth_if_noisy(mean.y) is not None for mean in baseline_curves.values()):
+        remarks.append("black: smoothed")
     plans = []
     for heading, (panel_lines, keys) in drawn.items():
         x = _make_log_axis(axes.x, panel_lines) if is_log else axes.x
-        plans.append(_draw_panel(panel_lines, keys, axes.target, x, y, heading or axes.title))
+        plans.append(_draw_panel(panel_lines, keys, axes.target, x, y, heading or axes.title, remarks))
     figure = go.Figure(plans[0]) if len(panels) == 1 else join_facets(plans, axes.title)
-    sentences = _describe_curves(all_lines, selection.kept, list(baseline_curves.values()), axes)
-    return selection.noted(captions.add_caption(figure, sentences))
-
-
-def _describe_curves(
-    drawn: Sequence[Line], shown: Sequence[Look], baselines: Sequence[Curve], axes: _Axes
-) -> list[str]:
-    """Return a sentence for each kind of thing among the lines of all panels."""
-    cells = [look.cell for look in shown]
-    sentences = [captions.describe_means("curve", cells), captions.describe_spread(drawn, cells), captions.SHAPES]
-    sentences.append(captions.describe_clocks(drawn))
-    if not all(line.name for line in drawn):
-        sentences.append("A noisy curve is drawn as a running mean, over a pale line of its values.")
-    if baselines:
-        sentence = "The black curve is the baseline" if len(baselines) == 1 else "The black curves are the baselines"
-        if any(smooth_if_noisy(mean.y) is not None for mean in baselines):
-            sentence += ", with noise smoothed by a running mean"
-        sentences += [f"{sentence}.", captions.describe_tuning(cells)]
-    if axes.target:
-        sentences.append("The dotted line is the target.")
-    return sentences
+    meaning = f"how {'the training loss' if axes.key == LOSS else axes.key} changes during training"
+    return selection.noted(captions.add_caption(figure, captions.write_caption("curve", meaning, cells)))
 
 
 def _plan_axes(table: Table, all_looks: Sequence[Look], over: str, key: str) -> _Axes:
@@ -253,11 +241,11 @@ def _average_baselines(table: Table, axes: _Axes) -> dict[tuple[str, str], Curve
     return means
 
 
-def _draw_baselines(table: Table, means: dict[tuple[str, str], Curve], axes: _Axes) -> list[Line]:
+def _draw_baselines(table: Table, means: dict[tuple[str, str], Curve], axes: _Axes, common_name: str) -> list[Line]:
     drawn = []
     has_real = any(row.real for row in table.rows)
     for (kind, machine), mean in means.items():
-        name = f"baseline, {machine}" if len(table.baselines) > 1 else "baseline"
+        name = f"{common_name}, {machine}" if len(table.baselines) > 1 else common_name
         smoothed = smooth_if_noisy(mean.y)
         line = Line(mean.x / axes.size, mean.y if smoothed is None else smoothed, name, INK, width=1.5)
         drawn.append(replace(line, group="baseline", stroke="dash" if has_real and kind != "real" else "solid"))
@@ -265,12 +253,16 @@ def _draw_baselines(table: Table, means: dict[tuple[str, str], Curve], axes: _Ax
 
 
 def _draw_panel(
-    drawn: Sequence[Line], keys: Sequence[Line], target: Target | None, x: Axis, y: Axis, title: str
+    drawn: Sequence[Line],
+    keys: Sequence[Line],
+    target: Target | None,
+    x: Axis,
+    y: Axis,
+    title: str,
+    remarks: Sequence[str],
 ) -> Plan:
-    """Return a panel with its curves, the target's line, and the legend's entries `keys`."""
+    """Return a panel with its curves, the target's line, and the legend's entries `keys` and `remarks`."""
     keys = list(keys)
-    if sum(line.group == "baseline" for line in drawn) > 1:
-        keys.append(Line((), (), "baseline", INK, width=1.5, group="baseline"))
     guides = []
     if not all(line.name for line in drawn):  # only the pale lines below smoothed curves have no name
         keys.append(Line((), (), "before smoothing", pale(GREY, PALE), width=0.7))
@@ -282,7 +274,7 @@ def _draw_panel(
             ends.reverse()  # the name stands at the last point, where no curve should pass
         guides.append(Line(ends, [target.level] * 2, "target", GREY, "dot", width=1, is_guide=True))
     ordered = sorted(drawn, key=lambda line: bool(line.name))  # pale lines lie below the others
-    return plan_lines([*ordered, *guides], x, y, title, keys=keys)
+    return plan_lines([*ordered, *guides], x, y, title, keys=keys, remarks=remarks)
 
 
 def _has_more_room_at_start(x: Axis, ends: Sequence[float], arrivals: Sequence[float]) -> bool:

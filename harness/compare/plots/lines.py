@@ -120,6 +120,7 @@ def lines(
     title: str = "",
     names: Literal["legend", "ends"] = "legend",
     keys: Sequence[Line] = (),
+    remarks: Sequence[str] = (),
 ) -> go.Figure:
     """Return a figure of lines, named in a legend or at their right ends.
 
@@ -127,8 +128,9 @@ def lines(
 
     Args:
         keys: lines without points, which only appear in the legend. A key stands for the lines of its group.
+        remarks: texts at the end of the legend, such as what a mark means.
     """
-    return go.Figure(plan_lines(drawn, x, y, title, names, keys))
+    return go.Figure(plan_lines(drawn, x, y, title, names, keys, remarks))
 
 
 def plan_lines(
@@ -140,16 +142,11 @@ def plan_lines(
     keys: Sequence[Line] = (),
     remarks: Sequence[str] = (),
 ) -> Plan:
-    """Return the figure of `lines` as dictionaries, which take far less time to make than Plotly's objects.
-
-    Args:
-        remarks: texts at the end of the legend, such as what a mark means.
-    """
+    """Return the figure of `lines` as dictionaries, which take far less time to make than Plotly's objects."""
     if x.log:
         drawn = [_clip_to_positive_x(line) for line in drawn if max(line.x, default=0) > 0]
     top = y.limits[1] or math.inf
     drawn = [line for line in drawn if not (line.is_ideal and min(line.y) > top)]  # the legend names only what is seen
-    drawn = [*drawn, *(Line((), (), remark, "#FFFFFF") for remark in remarks)]  # a white line shows only its name
     is_crowded = sum(line.sparse for line in drawn) > CROWDED
     layout: dict[str, Any] = {"template": TEMPLATE, "height": HEIGHT * (1.5 if is_crowded else 1), **titled(title)}
     x_values: list[float] = []
@@ -171,6 +168,7 @@ def plan_lines(
         traces += _plan_traces(line, group, label_sides, in_legend=names == "legend" and group not in named_groups)
         if line.name:
             named_groups.add(group)
+    traces += map(plan_remark, remarks)
     layout["xaxis"] = x.settings(x_values)
     layout["yaxis"] = y.settings(y_values)
     layout["height"] += SLANTED * x.slanted
@@ -183,6 +181,12 @@ def plan_lines(
     return {"data": traces, "layout": layout}
 
 
+def plan_remark(remark: str) -> dict[str, Any]:
+    """Return a trace that only adds a text to the legend. It is a white line without points."""
+    (trace,) = _plan_traces(Line((), (), remark, "#FFFFFF"), remark, (), in_legend=True)
+    return trace
+
+
 def note(figure: go.Figure, x: float, y: float, words: str, colour: str = GREY, anchor: str = "left") -> None:
     """Write plain text beside a point of the figure's only panel, on linear and logarithmic axes."""
     axes = figure.layout.xaxis, figure.layout.yaxis
@@ -190,14 +194,16 @@ def note(figure: go.Figure, x: float, y: float, words: str, colour: str = GREY, 
     figure.add_annotation(x=x, y=y, text=text(words), font_color=colour, showarrow=False, xanchor=anchor, align=anchor)
 
 
-def agreement(points: Sequence[Line], x: Axis, y: Axis, title: str = "", within: float = 0.1) -> go.Figure:
+def agreement(
+    points: Sequence[Line], x: Axis, y: Axis, title: str = "", within: float = 0.1, remarks: Sequence[str] = ()
+) -> go.Figure:
     """Return a scatter plot with the diagonal y = x, and a band of `within` around the diagonal."""
     values = [value for line in points for value in (*line.x, *line.y)]
     ends = [min(values) / 1.25, max(values) * 1.25]
     low = [(1 - within) * end for end in ends]
     high = [(1 + within) * end for end in ends]
     equal = Line(ends, ends, f"equal, ±{within:.0%}", GREY, "dot", low=low, high=high, width=1, is_guide=True)
-    return lines([equal, *points], x, y, title)
+    return lines([equal, *points], x, y, title, remarks=remarks)
 
 
 def _clip_to_positive_x(line: Line) -> Line:

@@ -38,7 +38,7 @@ class Measure:
         baseline: the baseline's value, if the quantity is relative to it.
         scales: whether the value would ideally grow in proportion to the workers.
         read_formula: returns the value that a closed form gives for a cell; None if there is none.
-        meaning: the sentence with which a caption begins.
+        meaning: the words that follow "Each point shows" in a caption.
     """
 
     title: str
@@ -72,11 +72,11 @@ def measure_throughput(lines: Sequence[Line]) -> Measure | None:
     second = f"{_name_clock(lines)}second"
     if all(quantity(line.cell, tokens_per_s) for line in lines):
         read = partial(_read_geometric_mean, measure=tokens_per_s)
-        meaning = "The throughput counts tokens, whatever is learned from them."
+        meaning = "the tokens a second"
         return Measure("Throughput", Axis(f"tokens a {second}", log=True), read, scales=True, meaning=meaning)
     if any(line.cell.values("perf/samples_per_s") for line in lines):
         read = partial(_read_geometric_mean, measure=partial(value, key="perf/samples_per_s"))
-        meaning = "The throughput counts samples, whatever is learned from them."
+        meaning = "the samples a second"
         return Measure("Throughput", Axis(f"samples a {second}", log=True), read, scales=True, meaning=meaning)
     if lines[0].key == TARGET:
         return None
@@ -91,7 +91,7 @@ def measure_efficiency(lines: Sequence[Line]) -> Measure | None:
         meaning = captions.EFFICIENCY.format(goal=_name_goal(lines))
         return Measure("Statistical efficiency", axis, read, baseline=1.0, meaning=meaning)
     read_epochs = partial(_read_held, key="stat/epochs_to_target")
-    meaning = "The fewer epochs a run needs to the target, the more it learns from a sample."
+    meaning = "the epochs until the target is reached"
     return Measure("Epochs to the target", Axis("epochs", limits=(0, None)), read_epochs, meaning=meaning)
 
 
@@ -107,14 +107,14 @@ def measure_result(lines: Sequence[Line]) -> Measure:
     if len(clocks) > 1:
         unit_label = f"{name}; simulated: virtual {name}"
     axis = Axis(f"{RANKED_BY[key]} ({unit_label})", log=min(times, default=0) > 0)
-    meaning = f"The figure shows the {RANKED_BY[key]}, so less is better."
+    meaning = f"the {RANKED_BY[key]}"
     return Measure(RANKED_BY[key].capitalize(), axis, partial(_read_held, key=key, size=size), meaning=meaning)
 
 
 def measure_final_value(lines: Sequence[Line], key: str) -> Measure:
     """Return any number of `summary.json`, which for a metric is its value at the end of a run."""
     title = f"{key} at the end"
-    meaning = f"The figure shows {key} at the end of a run."
+    meaning = f"the last value of {key}"
     return Measure(title, Axis(title), partial(_read_mean, key=key), meaning=meaning)
 
 
@@ -126,7 +126,7 @@ def measure_memory(lines: Sequence[Line]) -> Measure | None:
         return None
     name, size = unit(sizes, BYTES)
     axis = Axis(f"memory of a worker ({name})", limits=(0, None))
-    meaning = "The memory is that of the worker that needs the most."
+    meaning = "the memory of the worker that needs the most"
     return Measure("Memory", axis, partial(_read_memory, size=size), meaning=meaning)
 
 
@@ -140,9 +140,9 @@ def measure_share(lines: Sequence[Line], activity: str, title: str) -> Measure |
     axis = Axis("% of the workers' time", limits=(0, None))
     if activity == "idle":
         read_bubble = partial(_read_mean, key="pipeline/bubble_frac", size=0.01)
-        meaning = "Workers are idle while they wait for other workers."
+        meaning = "the share of time in which workers wait for each other"
         return Measure(title, axis, read, read_formula=read_bubble, meaning=meaning)
-    return Measure(title, axis, read, meaning="Only communication that does not overlap with computing counts.")
+    return Measure(title, axis, read, meaning="the share of time in which workers communicate and do not compute")
 
 
 def measure_staleness(lines: Sequence[Line]) -> Measure | None:
@@ -150,7 +150,7 @@ def measure_staleness(lines: Sequence[Line]) -> Measure | None:
     read = partial(_read_mean, key="async/staleness_mean")
     if not _has_varied_values(_list_means(lines, read)):
         return None
-    meaning = "Staleness is the number of updates between reading the weights and applying their gradient."
+    meaning = "the number of updates between reading the weights and applying their gradient"
     return Measure("Staleness", Axis("mean staleness (updates)", limits=(0, None)), read, meaning=meaning)
 
 

@@ -77,19 +77,21 @@ def _draw_ratio(table: Table, key: str) -> go.Figure | None:
     metric = "training loss" if target.metric == LOSS else target.metric
     x = Axis(f"{metric} reached", log=not target.rises and min(values) > 0, reverse=not target.rises)
     x = facets.share_axis(x, [Line(values, values)])  # it reads only y values, so the x values are passed as both
-    at_one = Line(_list_axis_ends(x), [1, 1], "baseline", INK, width=1, group="baseline")
+    cells = [look.cell for look in selection.kept]
+    at_one = Line(_list_axis_ends(x), [1, 1], captions.name_baseline(cells), INK, width=1, group="baseline")
     y = facets.share_axis(Axis(NAMES[key], log=True, suffix="x" if key == SPEEDUP else ""), [*all_lines, at_one])
     guides = [at_one]
     if target.level is not None:
         guides.append(Line([target.level] * 2, _list_axis_ends(y), "target", GREY, "dot", width=1.5, group="target"))
 
     title = f"{NAMES[key].capitalize()} over the {'loss' if target.metric == LOSS else metric} reached"
+    remarks = captions.explain_spread(all_lines, cells)
     plans = []
     for heading, (panel_lines, keys) in drawn.items():
-        plans.append(plan_lines([*panel_lines, *guides], x, y, heading or title, keys=keys))
+        plans.append(plan_lines([*panel_lines, *guides], x, y, heading or title, keys=keys, remarks=remarks))
     figure = go.Figure(plans[0]) if "" in panels else join_facets(plans, title)
-    sentences = _describe_curves(all_lines, [look.cell for look in selection.kept], key, target)
-    return selection.noted(captions.add_caption(figure, sentences))
+    caption = captions.write_caption("curve", DEFINITIONS[key].format(goal="each value"), cells)
+    return selection.noted(captions.add_caption(figure, caption))
 
 
 def _list_axis_ends(axis: Axis) -> list[float]:
@@ -169,13 +171,3 @@ def _draw_curve(look: Look, ratios: _Ratios, key: str, group: str, has_band: boo
     if has_band and len(runs) > 1:
         return replace(line, low=runs.min(axis=0), high=runs.max(axis=0))
     return line
-
-
-def _describe_curves(drawn: Sequence[Line], cells: Sequence[Cell], key: str, target: Target) -> list[str]:
-    """Return a sentence for each kind of thing that is drawn."""
-    sentences = [DEFINITIONS[key].format(goal="each value"), "Training goes from left to right."]
-    sentences += [captions.describe_means("curve", cells), captions.describe_spread(drawn, cells), captions.SHAPES]
-    sentences += [captions.describe_clocks(drawn), captions.AT_ONE]
-    if target.level is not None:
-        sentences.append("The dotted line is the target.")
-    return [*sentences, captions.describe_tuning(cells)]

@@ -44,13 +44,14 @@ def parallel_efficiency(table: Table) -> go.Figure | None:
     ends = [min(x.ticks), max(x.ticks)]
     y = facets.share_axis(Axis("parallel efficiency", limits=(0, None)), drawn)
     ideal = draw_ideal(ends, [1, 1])
-    sentences = ["The parallel efficiency is the speedup in throughput divided by the ideal one."]
-    sentences += _describe_series(drawn, selection.kept)
-    return selection.noted(captions.add_caption(lines([ideal, *drawn], x, y, "Efficiency of each worker"), sentences))
+    cells = [look.cell for look in selection.kept]
+    figure = lines([ideal, *drawn], x, y, "Efficiency of each worker", remarks=captions.explain_spread(drawn, cells))
+    caption = captions.write_caption("point", "the speedup in throughput divided by the ideal one", cells)
+    return selection.noted(captions.add_caption(figure, caption))
 
 
 def _plot_speedups(table: Table, name: str, title: str, meaning: str) -> go.Figure | None:
-    """Plot the speedup `name` of `SPEEDUPS`, with a caption that begins with `meaning`; None if workers do not vary."""
+    """Plot the speedup `name` of `SPEEDUPS`, which `meaning` defines for the caption; None if workers do not vary."""
     selection = Selection(table).with_speedup(name)
     groups = _group_series(selection)
     if not groups:
@@ -65,21 +66,13 @@ def _plot_speedups(table: Table, name: str, title: str, meaning: str) -> go.Figu
     # All fits of a law share the legend entry of the first one drawn. So draw a one-point line in neutral black first.
     legend_keys = {fit.name: replace(fit, x=fit.x[:1], y=fit.y[:1], colour=INK) for fit in fits}
     ideal = [end / _count_baseline_workers(groups[0][0]) for end in ends]
-    drawn = [draw_ideal(ends, ideal), Line(ends, [1, 1], "baseline", INK, width=1)]
+    cells = [look.cell for look in selection.kept]
+    drawn = [draw_ideal(ends, ideal), Line(ends, [1, 1], captions.name_baseline(cells), INK, width=1)]
     drawn += [_draw_series(group, name) for group in groups]
     axis_title = "speedup" if selection.kept[0].is_beside_real else "speedup (simulated)"
     y = facets.share_axis(Axis(axis_title, log=True, suffix="x"), [*drawn, *fits])
-    figure = lines([*drawn, *legend_keys.values(), *fits], x, y, title)
-    sentences = [meaning, *_describe_series(drawn, selection.kept), captions.AT_ONE]
-    if fits:
-        sentences.append("A law is fitted to the points of its colour, and continued to twice as many workers.")
-    return selection.noted(captions.add_caption(figure, sentences))
-
-
-def _describe_series(drawn: Sequence[Line], shown: Sequence[Look]) -> list[str]:
-    cells = [look.cell for look in shown]
-    sentences = [captions.describe_means("point", cells), captions.describe_spread(drawn, cells)]
-    return [*sentences, captions.describe_clocks(drawn), captions.describe_tuning(cells)]
+    figure = lines([*drawn, *legend_keys.values(), *fits], x, y, title, remarks=captions.explain_spread(drawn, cells))
+    return selection.noted(captions.add_caption(figure, captions.write_caption("point", meaning, cells)))
 
 
 def _count_baseline_workers(look: Look) -> int:

@@ -55,12 +55,9 @@ def first_steps(table: Table) -> go.Figure | None:
     title = f"The first steps of {first.pair} with {counted(first.cell.num_workers)}"
     if first.is_another_machine:
         title += f"; {first.cell.hardware} models {ANOTHER}"
-    sentences = ["Each lane shows what a worker does in one run. Computing covers any communication that it overlaps."]
-    if any(look.cell.num_workers > WORKERS for look in shown):
-        sentences.append(f"Only the first {WORKERS} workers are drawn.")
-    if len(shown) > 1:
-        sentences.append("Look for simulated steps that last longer than the real ones, or differ in order.")
-    return selection.noted(add_caption(lanes(drawn, x, title, COLOURS), sentences))
+    workers = f"one of the first {WORKERS} workers" if first.cell.num_workers > WORKERS else "a worker"
+    caption = f"Each lane shows what {workers} does in one run, and computing hides the communication that it overlaps."
+    return selection.noted(add_caption(lanes(drawn, x, title, COLOURS), caption))
 
 
 def _find_fastest_timelines(looks: Sequence[Look]) -> list[tuple[Look, list[Slice]]]:

@@ -35,11 +35,12 @@ def efficiency_plane(table: Table) -> go.Figure | None:
     x = Axis(f"speedup in throughput{mark}", log=True, limits=x_limits, suffix="x")
     y = Axis("statistical efficiency", log=True, limits=y_limits)
     paths = _draw_paths(shown, list(zip(throughputs, efficiencies, strict=True)))
-    figure = lines([*_draw_equal_speedups(x_limits, y_limits), *paths], x, y, "Where a speedup comes from")
-    sentences = _describe_paths(paths, shown)
-    sentences.append("Along a dotted line, the speedup to the target is the grey number at its end.")
-    sentences.append(captions.describe_tuning([look.cell for look in shown]))
-    return selection.noted(captions.add_caption(figure, sentences))
+    drawn = [*_draw_equal_speedups(x_limits, y_limits), *paths]
+    key = Line((), (), "equal speedup", GREY, "dot", width=1)
+    figure = lines(drawn, x, y, "Where a speedup comes from", keys=[key], remarks=_explain_numbers(paths))
+    cells = [look.cell for look in shown]
+    meaning = f"the two factors of the speedup over the {captions.name_baseline(cells)}"
+    return selection.noted(captions.add_caption(figure, captions.write_caption("point", meaning, cells)))
 
 
 def time_and_bytes(table: Table) -> go.Figure | None:
@@ -63,11 +64,11 @@ def time_and_bytes(table: Table) -> go.Figure | None:
     y_title = f"{byte_unit} sent until then"
     if any(average_bytes_to_target(look.cell) is None for look in shown):
         y_title += " (estimated)"
-    figure = lines([*paths, *frontiers], x, Axis(y_title, log=True), "Time against bytes")
-    sentences = _describe_paths(paths, shown)
-    if frontiers:
-        sentences.append("Dotted steps join the points that no other point of the same clock beats on both axes.")
-    return selection.noted(captions.add_caption(figure, sentences))
+    figure = lines(
+        [*paths, *frontiers], x, Axis(y_title, log=True), "Time against bytes", remarks=_explain_numbers(paths)
+    )
+    caption = captions.write_caption("point", "the time and the bytes until the target", [look.cell for look in shown])
+    return selection.noted(captions.add_caption(figure, caption))
 
 
 def sent_bytes(cell: Cell) -> float:
@@ -105,13 +106,8 @@ def _draw_paths(shown: Sequence[Look], places: Sequence[tuple[float, float]]) ->
     return paths
 
 
-def _describe_paths(paths: Sequence[Line], shown: Sequence[Look]) -> list[str]:
-    sentences = [captions.describe_means("point", [look.cell for look in shown])]
-    if any(len(path.x) > 1 for path in paths):
-        sentences.append("A line in colour joins the points that differ in their workers alone.")
-    if any(path.labels for path in paths):
-        sentences.append(captions.WORKERS)
-    return [*sentences, captions.describe_clocks(paths)]
+def _explain_numbers(paths: Sequence[Line]) -> list[str]:
+    return [captions.WORKERS] if any(path.labels for path in paths) else []
 
 
 def _draw_equal_speedups(x_limits: tuple[float, float], y_limits: tuple[float, float]) -> Iterator[Line]:

@@ -12,7 +12,6 @@ from typing import Any
 import numpy as np
 import plotly.graph_objects as go
 
-from harness.compare.grouping.cells import Cell
 from harness.compare.plots import captions, facets
 from harness.compare.plots.bars import Bar, draw_paired_bars
 from harness.compare.plots.lines import Line, Plan, draw_ideal, is_spread, plan_lines
@@ -75,18 +74,15 @@ def draw_sweep(table: Table, sweep: Sweep, choose: Choose) -> go.Figure | None:
             if series.pair not in pairs:
                 left_out.setdefault(f"only {most} fit", []).append(", ".join(filter(None, (series.name, heading))))
     styles = _choose_styles(sweep, list(chain.from_iterable(shown.values())))
-    readings = _read_shown_cells(shown, measure)
-    cells = [line.cell for line, _ in readings]
+    cells = [line.cell for line, _ in _read_shown_cells(shown, measure)]
     if sweep.is_varied:
         title = f"{measure.title} over {sweep.word}"
-        plans, sentences = _draw_lines(sweep, shown, measure, styles, title)
+        plans = _draw_lines(sweep, shown, measure, styles, title)
     else:
         title = measure.title
-        plans, sentences = _draw_bars(shown, measure, styles, title)
-    if measure.baseline:
-        sentences += [captions.AT_ONE, captions.describe_tuning(cells)]
+        plans = _draw_bars(shown, measure, styles, title)
     figure = go.Figure(plans[0]) if len(plans) == 1 else join_facets(plans, title)
-    captions.add_caption(figure, [measure.meaning, *sentences, *_explain_marks(readings, measure)])
+    captions.add_caption(figure, captions.write_caption("point" if sweep.is_varied else "bar", measure.meaning, cells))
     return note_left_out(figure, left_out)
 
 
@@ -102,24 +98,14 @@ def _read_shown_cells(panels: dict[str, list[Series]], measure: Measure) -> list
 
 
 def _explain_marks(readings: Sequence[tuple[results.Line, Reading]], measure: Measure) -> list[str]:
-    """Return what the marks of some values mean, each meaning once."""
-    meanings = set()
-    marks = ""
+    """Return the remarks of a legend on what the marks of some values mean."""
+    remarks = set()
     for line, reading in readings:
-        marks += reading.marks
-        if "*" in reading.marks and measure.baseline and line.common_speedups:
-            metric = line.cell.first_run.target.metric
-            meanings.add(f"the value is taken at the best {metric} that run and baseline both reach")
-        elif "*" in reading.marks:
-            meanings.add("the mean leaves out the runs that missed or lost the target")
-    sentences = []
-    if meanings:
-        sentences.append(f"With *, {', or '.join(sorted(meanings))}.")
-    if "!" in marks:
-        sentences.append("With !, other programs disturbed a run or its baseline.")
-    if "?" in marks:
-        sentences.append("With ?, the timings cannot be believed: measure them again.")
-    return sentences
+        if "*" in reading.marks:
+            is_common = measure.baseline and line.common_speedups
+            remarks.add("* at the best common value" if is_common else "* without runs that missed")
+        remarks.update(remark for remark in (captions.DISTURBED, "? doubtful timings") if remark[0] in reading.marks)
+    return sorted(remarks)
 
 
 def _split_sweep(sweep: Sweep, most: int) -> dict[str, Sweep]:
@@ -171,28 +157,24 @@ def _choose_styles(sweep: Sweep, shown: Sequence[Series]) -> Styles:
     return {pair: {"colour": shades[pair], "symbol": choose_shape(number)} for number, pair in enumerate(pairs)}
 
 
-def _draw_bars(
-    panels: dict[str, list[Series]], measure: Measure, styles: Styles, title: str
-) -> tuple[list[Plan], list[str]]:
-    """Return a figure of bars for each panel, and the sentences that describe them."""
+def _draw_bars(panels: dict[str, list[Series]], measure: Measure, styles: Styles, title: str) -> list[Plan]:
+    """Return a figure of bars for each panel."""
     has_real = any(series.kind == "real" for series in chain.from_iterable(panels.values()))
     axis = replace(measure.axis, log=False)
+    readings = _read_shown_cells(panels, measure)
+    cells = [line.cell for line, _ in readings]
+    remarks = _explain_marks(readings, measure)
+    if any(is_spread(reading.low, reading.high) for _, reading in readings):
+        remarks.append(f"error bars: range of {captions.name_samples(cells)}")
+    if any(reading.interval and len(line.cell.runs) == 1 for line, reading in readings):
+        remarks.append("error bars: noise of one run")
+    baseline = captions.name_baseline(cells)
     plans = []
     for heading, shown in panels.items():
         bars = [_make_bar(series, measure, styles[series.pair]["colour"]) for series in shown]
-        plans.append(draw_paired_bars(bars, axis, heading or title, measure.baseline, has_real).to_plotly_json())
-    readings = _read_shown_cells(panels, measure)
-    cells = [line.cell for line, _ in readings]
-    sentences = [captions.describe_means("bar", cells)]
-    if any(is_spread(reading.low, reading.high) for _, reading in readings):
-        sentences.append(captions.describe_range("Error bars", cells))
-    if any(reading.interval and len(line.cell.runs) == 1 for line, reading in readings):
-        sentences.append(
-            "The error bar of a single run is the interval that the noise of its curve and timings allows."
-        )
-    if has_real and any(cell.kind != "real" for cell in cells):
-        sentences.append("Hatched bars are simulated.")
-    return plans, sentences
+        figure = draw_paired_bars(bars, axis, heading or title, measure.baseline, has_real, baseline, remarks)
+        plans.append(figure.to_plotly_json())
+    return plans
 
 
 def _make_bar(series: Series, measure: Measure, colour: str) -> Bar:
@@ -206,40 +188,22 @@ def _make_bar(series: Series, measure: Measure, colour: str) -> Bar:
 
 def _draw_lines(
     sweep: Sweep, panels: dict[str, list[Series]], measure: Measure, styles: Styles, title: str
-) -> tuple[list[Plan], list[str]]:
-    """Return a figure for each panel, and the sentences that describe them. All figures have the same axes."""
+) -> list[Plan]:
+    """Return a figure for each panel. All figures have the same axes."""
     readings = _read_shown_cells(panels, measure)
+    cells = [line.cell for line, _ in readings]
     edge = _find_edge(measure, [reading for _, reading in readings])
-    drawn = {heading: _list_lines(sweep, shown, measure, styles, edge) for heading, shown in panels.items()}
+    baseline = captions.name_baseline(cells)
+    drawn = {heading: _list_lines(sweep, shown, measure, styles, edge, baseline) for heading, shown in panels.items()}
     all_lines = list(chain.from_iterable(drawn.values()))
     y = facets.share_axis(measure.axis, all_lines)
-    missed = "* target missed" if sweep.lines[0].key == TARGET else "* no target"
-    remarks = []
-    for meaning in (missed, "! disturbed", "? doubtful"):
-        if any(meaning[0] in reading.marks for _, reading in readings):
-            remarks.append(meaning)
+    remarks = [*_explain_marks(readings, measure), *captions.explain_spread(all_lines, cells)]
+    if any(line.marks == "cross" for line in all_lines):
+        remarks.append("\N{MULTIPLICATION SIGN} failed, no value")
     plans = []
     for heading, panel in drawn.items():
         plans.append(plan_lines(panel, _make_axis(sweep), y, heading or title, remarks=remarks))
-    return plans, _describe_lines(sweep, all_lines, [line.cell for line, _ in readings])
-
-
-def _describe_lines(sweep: Sweep, drawn: Sequence[Line], cells: Sequence[Cell]) -> list[str]:
-    """Return a sentence for each kind of thing among the lines of a figure, apart from the baseline."""
-    sentences = [captions.describe_means("point", cells)]
-    if any(line.bars and len(line.x) > 1 for line in drawn):
-        sentences.append(f"A line joins the points that differ in {sweep.word} alone.")
-    series_lines = [line for line in drawn if line.group == line.name]
-    if any(line.stroke in ("solid", "dash") and not line.marks for line in series_lines):
-        sentences.append(f"A horizontal line in colour is a result that has no value of {sweep.word}.")
-    sentences += [captions.describe_spread(drawn, cells), captions.describe_clocks(drawn)]
-    if any(line.marks == "cross" for line in drawn):
-        sentences.append("A cross stands for runs that failed, and its height is no value.")
-    if any(line.name == AMDAHL for line in drawn):
-        sentences.append(f"{AMDAHL} is fitted to the points of its colour.")
-    if any(line.name == FORMULA for line in drawn):
-        sentences.append("The closed form is the bubble of the pipeline's schedule.")
-    return sentences
+    return plans
 
 
 def _make_axis(sweep: Sweep) -> Axis:
@@ -252,12 +216,14 @@ def _make_axis(sweep: Sweep) -> Axis:
     return Axis(sweep.word, log=is_wide, ticks=ticks, slanted=len(ticks) > 2)
 
 
-def _list_lines(sweep: Sweep, shown: Sequence[Series], measure: Measure, styles: Styles, edge: float) -> list[Line]:
+def _list_lines(
+    sweep: Sweep, shown: Sequence[Series], measure: Measure, styles: Styles, edge: float, baseline: str
+) -> list[Line]:
     """Return the lines of a panel: the series, crosses at the height `edge` for cells that failed, and guides."""
     ends = [sweep.values[0], sweep.values[-1]]
     has_real = any(line.cell.kind == "real" for line in sweep.lines)
     drawn: list[Line] = []
-    guides = [Line(ends, [measure.baseline] * 2, "baseline", INK, width=1)] if measure.baseline else []
+    guides = [Line(ends, [measure.baseline] * 2, baseline, INK, width=1)] if measure.baseline else []
     for series in shown:
         style = styles[series.pair]
         readings = {}

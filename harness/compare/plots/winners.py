@@ -6,8 +6,10 @@ from typing import Any
 
 import plotly.graph_objects as go
 
+from harness.compare.plots.captions import add_caption, name_baseline
 from harness.compare.plots.looks import colours
 from harness.compare.plots.style import CHARACTER, FAINT, FONT_SIZE, INK, TEMPLATE, WIDTH, pale, text, titled
+from harness.compare.ranking.lines import SPEEDUPS
 from harness.compare.ranking.rows import Table
 from harness.compare.text.winners import describe_outcome, map_winners
 from harness.compare.verdict.contests import Contest
@@ -49,7 +51,12 @@ def winners(table: Table) -> go.Figure | None:
     layout: dict[str, Any] = {"template": TEMPLATE, "annotations": notes, "barmode": "overlay"}
     layout |= titled("The winner and its lead" + (" (simulated)" if kinds == {"simulated"} else ""))
     _add_axes_and_size(layout, winner_map.rows, winner_map.columns, tile_texts)
-    return go.Figure([trace], layout)
+    cells = [line.cell for contest in winner_map.contests.values() for line in contest.lines]
+    has_baseline = any(cell.values(SPEEDUPS["throughput"]) for cell in cells)
+    rivals = f"of the methods and the {name_baseline(cells)}" if has_baseline else "method"
+    return add_caption(
+        go.Figure([trace], layout), f"Each tile names the fastest {rivals}, with its lead over the next."
+    )
 
 
 def _add_axes_and_size(layout: dict[str, Any], rows: Sequence[str], columns: Sequence[str], texts: list[str]) -> None:

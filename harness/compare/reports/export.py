@@ -7,6 +7,7 @@ from pathlib import Path
 
 import plotly.graph_objects as go
 
+from harness.compare.plots.captions import get_doubts
 from harness.compare.plots.catalogue import WINNERS, Plot, choose_overview, drawn, overview
 from harness.compare.plots.selection import left_out, omission
 from harness.compare.plots.style import WIDTH
@@ -82,7 +83,7 @@ def _draw_overview(figures: Mapping[str, Captioned], prefix: str) -> Captioned:
 
 def _format_caption(name: str, reading: str, figure: go.Figure) -> str:
     omissions = [omission(reason, names) for reason, names in left_out(figure).items()]
-    return "\n".join([name, reading, *omissions]) + "\n"
+    return "\n".join([name, reading, *get_doubts(figure), *omissions]) + "\n"
 
 
 def find_browser() -> str:

@@ -6,7 +6,6 @@ is escaped: by `escape` in HTML, by the figures in their labels. The scripts con
 
 import base64
 import gzip
-import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from html import escape
@@ -16,13 +15,13 @@ from string import Template
 import plotly.graph_objects as go
 
 from harness.compare.plots.catalogue import Plot, drawn
-from harness.compare.plots.selection import left_out, omission
+from harness.compare.plots.selection import left_out
 from harness.compare.ranking.rows import Table, tables
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped
 from harness.compare.reports.export import Captioned, name_figures
 from harness.compare.reports.html_tables import show_grid, show_ranking
-from harness.compare.text.answer import list_details, summarize
+from harness.compare.text.answer import describe_versions, list_details, summarize
 from harness.compare.text.caveats import caveats
 from harness.compare.text.partners import versions
 from harness.compare.text.sentences import counted, join_words
@@ -33,9 +32,8 @@ from harness.environment.importing import rare_full_collections
 
 OPEN_LINES = 16  # a ranking with more lines is collapsed
 ILLUSTRATED = 4  # a sweep over a setting of the problem gives each value a table; only the first so many get figures
-REPEATED = 3  # a sentence that occurs in at least this many captions is shown only once, below their figures
 NAMED_FACTORS = 5  # the title names at most so many varied settings, apart from the hardware and the seed
-OPEN_NAMES = 3  # a longer list of the cells that a figure leaves out is collapsed
+OPEN_NAMES = 3  # a longer list of commands is collapsed
 STYLE = """
 body { font: 15px/1.5 Arial, Helvetica, "Liberation Sans", sans-serif; color: #222; margin: 0 auto; padding: 0 16px;
   max-width: 1280px }
@@ -56,7 +54,7 @@ summary { cursor: pointer } body > details { margin: 12px 0 }
 @media (max-width: 600px) { dl { display: block } }
 .figures { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(100%, 440px), 1fr)); gap: 8px 32px }
 figure { margin: 0; min-width: 0; break-inside: avoid } figure.wide { grid-column: 1 / -1 }
-figcaption, .legend { color: #555; font-size: 13px }
+figcaption { color: #555; font-size: 13px }
 @media print {
   body { max-width: none; font-size: 11px } .wide { overflow: visible } table { font-size: 9px }
   .figures { display: block } figure { zoom: 0.75 }  /* two to a page */
@@ -187,24 +185,19 @@ def show_sentences(sentences: Iterable[tuple[str, str]], style: str = "answer") 
 
 def show_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str]:
     """Return the HTML of the captioned figures in `named`, side by side, and append their JSON to `figures`."""
-    captions = [re.split(r"(?<=\.) (?=[A-Z])", caption) for caption, _ in named.values()]  # each as a list of sentences
-    counts: Counter[str] = Counter()
-    for caption in captions:
-        counts.update(caption[1:])  # the first sentence says what the figure shows, so it is not counted
-    common = [sentence for sentence, count in counts.items() if count >= REPEATED]  # these move below the figures
-    lines = ['<div class="figures">']
-    for caption, (_, figure) in zip(captions, named.values(), strict=True):
-        specific = " ".join(sentence for sentence in caption if sentence not in common)
-        lines.append(_show_figure(specific, figure, figures))
-    lines.append("</div>")
-    if common:
-        lines.append(f'<p class="legend">Notes on these figures: {escape(" ".join(common))}</p>')
-    return lines
+    shown = [_show_figure(caption, figure, figures) for caption, figure in named.values()]
+    return ['<div class="figures">', *shown, "</div>"]
 
 
 def fold_figures(captioned: Mapping[str, Captioned], figures: list[str]) -> list[str]:
     """Return the HTML of some figures, folded away, and append them, as JSON, to `figures`."""
     return [fold(counted(len(captioned), "more figure"), show_figures(captioned, figures))] if captioned else []
+
+
+def fold_details(sentences: Sequence[tuple[str, str]]) -> list[str]:
+    """Return the HTML of labelled sentences, folded away below a heading that lists their labels."""
+    labels = ", ".join(dict.fromkeys(label for label, _ in sentences))
+    return [fold(f"details: {labels}", show_sentences(sentences, "caveats"))] if sentences else []
 
 
 def _show_commands(runs: Sequence[Run]) -> list[str]:
@@ -224,9 +217,10 @@ def _show_section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures
     yield f"<h2>{escape(title(table))}</h2>"
     yield from show_sentences(summarize(table))
     yield fold(heading, show_ranking(ranking), is_open=ranking.row_count <= OPEN_LINES or not plots)
-    yield from show_sentences(caveats(table), "caveats")
+    versions_differ = list(describe_versions(table))  # this detail is a warning, so it is not folded
+    yield from show_sentences([*caveats(table), *versions_differ], "caveats")
     yield from show_figures(opened, figures)
-    yield from show_sentences(list_details(table), "caveats")
+    yield from fold_details([detail for detail in list_details(table) if detail not in versions_differ])
     winners = lay_out_winners(table)
     if winners:
         yield fold(WINNERS, show_grid(winners))
@@ -261,10 +255,7 @@ def _show_figure(caption_text: str, figure: go.Figure, figures: list[str]) -> st
     figures.append(figure.to_json())
     caption = [escape(caption_text)]
     for reason, names in left_out(figure).items():
-        if len(names) <= OPEN_NAMES:
-            caption.append(f"<div>{escape(omission(reason, names))}</div>")
-        else:
-            caption.append(fold(f"{len(names)} left out, because {reason}", _show_list(names)))
+        caption.append(fold(f"{len(names)} left out, because {reason}", _show_list(names)))
     opening = '<figure class="wide">' if figure.layout.width else "<figure>"  # such a figure has a row for itself
     return f"{opening}<h3>{heading}</h3>{canvas}<figcaption>{' '.join(caption)}</figcaption></figure>"
 

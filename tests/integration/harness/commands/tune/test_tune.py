@@ -87,7 +87,9 @@ def test_the_report_begins_with_the_panels_of_a_comparison_and_has_the_speedup_o
     assert figure_of(report, "Speedup").data[0].x == (pytest.approx(entry["speedup"], rel=1e-4),)
     assert "baseline" in {line.name for line in figure_of(report, "Loss over run time").data}
     captions = " ".join(re.findall("<figcaption>(.*?)</figcaption>", report.read_text()))
-    assert "95% intervals" in captions and "untuned" not in captions and "Paler lines" not in captions
+    assert "fresh seeds" in captions and "untuned" not in captions
+    assert "error bars: 95% intervals" in {line.name for line in figure_of(report, "Speedup over workers").data}
+    assert report.read_text().count('<tr class="winner">') == 1 and "time to target\n(virtual " in report.read_text()
 
 
 @pytest.mark.slow

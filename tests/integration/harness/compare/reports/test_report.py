@@ -140,6 +140,15 @@ def test_a_ranking_of_twins_with_long_names_fits_1280_pixels(browser, tmp_path):
         assert 0 < page.run(f"{frame}.scrollWidth") == page.run(f"{frame}.clientWidth")
 
 
+def test_the_details_are_folded_and_the_conclusion_is_not(tmp_path):
+    study = write_study(tmp_path / "runs", ("all_reduce", "hogwild"), workers=(2,), seeds=(0, 1), rows=3)
+    text = report(study, tmp_path / "report.html").read_text()
+    (details,) = re.findall("<details><summary>details: .*?</details>", text, re.DOTALL)
+    for label in ("<dt>fastest real<", "<dt>simulator<"):
+        assert text.count(label) == details.count(label) == 1
+    assert text.index("<dt>conclusion") < text.index("<details")
+
+
 def list_open_headings(text):
     return re.findall(r"<h3>([^<]*)</h3>", text.partition("more figures</summary>")[0])
 

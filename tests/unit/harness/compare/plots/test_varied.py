@@ -17,7 +17,9 @@ def results(folder):
     """Return the points of each line of the figures over settings."""
     figures = twinclock.compare(folder).figures
     return {
-        name.removeprefix("result_over_"): [(line.name, *zip(line.x, line.y, strict=True)) for line in figure.data]
+        name.removeprefix("result_over_"): [
+            (line.name, *zip(line.x, line.y, strict=True)) for line in figure.data if line.x != (None,)
+        ]
         for name, figure in figures.items()
         if name.startswith("result_over_")
     }
@@ -85,7 +87,7 @@ def test_the_mean_of_seeds_that_ended_at_the_target_reaches_it(tmp_path):
     for needs in (2, 4):
         rows, config = curve(needs, epochs=needs), {"budget": {"until_target": True}}
         write_trained(tmp_path / f"{needs}", "a", rows, seed=needs, config=config)
-    *_, mean, target = twinclock.compare(tmp_path).figures["loss_over_time"].data
+    *_, mean, target, _remark = twinclock.compare(tmp_path).figures["loss_over_time"].data
     assert (mean.x[-1], mean.y[-1]) == (3, target.y[0])
 
 

@@ -11,6 +11,7 @@ from trained_runs import curve, files, write_baseline, write_sweep, write_traine
 
 import twinclock
 from harness.commands.compare import compare, parser
+from harness.compare.plots.captions import get_doubts
 from harness.compare.plots.catalogue import drawn
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs
@@ -92,7 +93,7 @@ def test_the_target_crossing_of_a_stored_run_is_marked_rough_in_every_output():
     row = comparison.to_dataframe().iloc[0]
     assert row["real_time_is_rough"] and row["real_time_uncertainty_frac"] == pytest.approx(0.8 / 3.45, rel=0.05)
     (table,) = tables(read_runs([old])[0])
-    assert "Rough" in next(drawn(table))[0].reading
+    assert get_doubts(next(drawn(table))[1])[0].startswith("Rough")
 
 
 def test_a_rough_baseline_crossing_marks_the_speedup_as_rough(tmp_path):

@@ -105,7 +105,7 @@ def test_a_metric_is_drawn_over_time_epochs_updates_and_bytes_and_at_its_end(com
     figures = comparison.figures
     assert {f"eval_accuracy_over_{axis}" for axis in ("time", "epochs", "updates", "bytes")} <= figures.keys()
     figure = figures["eval_accuracy_over_bytes"]
-    ends = {line.name: line.x[-1] for line in figure.data if line.showlegend}
+    ends = {line.name: line.x[-1] for line in figure.data if line.showlegend and line.x != (None,)}
     assert ends == pytest.approx(
         {f"ddp(compression={name})": 10 / (1 + place) for place, name in enumerate(CLASSES)}, 1e-4
     )
@@ -122,7 +122,7 @@ def test_federated_runs_are_drawn_over_rounds(tmp_path):
 
 def test_variants_differ_in_shade_and_shape_are_solid_without_real_runs_and_are_drawn_whole(comparison):
     figure = comparison.figures["loss_over_time"]
-    lines = [line for line in figure.data if line.showlegend]
+    lines = [line for line in figure.data if line.showlegend and line.x != (None,)]
     lightness = sorted(colorsys.rgb_to_hls(*bytes.fromhex(line.line.color[1:]))[1] for line in lines)  # of 255
     assert len({line.marker.symbol for line in lines}) == 3 and min(np.diff(lightness)) > 30
     assert {line.line.dash for line in lines} == {"solid"}

@@ -119,7 +119,7 @@ def test_the_first_panels_are_exported_as_one_figure_with_one_legend(sweep, monk
     assert [note.text for note in figure.layout.annotations if note.xref == "paper"] == PANELS
     assert {line.xaxis for line in figure.data} == {"x", "x2", "x3", "x4"}
     legend = [line.name for line in figure.data if line.showlegend]
-    assert len(legend) == len({*legend}) and {*NEEDS, "real", "simulated", "baseline"} <= {*legend}
+    assert len(legend) == len({*legend}) and {*NEEDS, "real", "simulated", "untuned baseline"} <= {*legend}
 
 
 @pytest.mark.parametrize("swept", [{"typed": {"period": 8}}, {"workers": 8}])
@@ -131,7 +131,7 @@ def test_the_overview_lists_each_algorithm_once(swept, monkeypatch, tmp_path):
     monkeypatch.setattr("harness.compare.reports.export.save", asked.update)
     write_figures(read_runs([tmp_path])[0], tmp_path / "figures")
     figure = asked[tmp_path / "figures/logistic_regression-overview.svg"]
-    assert [line.name for line in figure.data if line.showlegend] == ["local", "baseline"]
+    assert [line.name for line in figure.data if line.showlegend] == ["local", "untuned baseline"]
     assert {line.xaxis for line in figure.data} == {"x", "x2", "x3"}
 
 

@@ -83,7 +83,7 @@ def test_over_workers_the_ideal_line_and_amdahls_law_are_drawn_and_the_law_is_qu
             "ddp", epoch_s, workers=workers, follows={"batch_size": 64 // workers}, comm=1 - 1 / workers / epoch_s
         )
     title, lines = study.draw_first()
-    assert title == "Speedup over workers" and [*lines] == ["ddp", "baseline", "ideal", "Amdahl's law"]
+    assert title == "Speedup over workers" and [*lines] == ["ddp", "untuned baseline", "ideal", "Amdahl's law"]
     assert lines["ideal"] == {2: 2, 16: 16} and lines["Amdahl's law"][16] == pytest.approx(6.4, rel=1e-3)
     assert (
         "60% of its workers' time communicating (by Amdahl's law, its throughput ends at 10x" in study.list_limits()[0]
@@ -149,7 +149,7 @@ def test_the_other_swept_settings_are_the_lines(study):
         for period in (1, 4, 16):
             study.add("local", 1 / workers, workers=workers, typed={"period": period})
     title, lines = study.draw_first()
-    assert title == "Speedup over period" and [*lines] == ["local, 4 workers", "local, 2 workers", "baseline"]
+    assert title == "Speedup over period" and [*lines] == ["local, 4 workers", "local, 2 workers", "untuned baseline"]
 
 
 def test_a_run_that_blew_up_is_a_cross_without_a_speedup_and_cannot_win(study):

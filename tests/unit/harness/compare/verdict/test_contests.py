@@ -68,7 +68,7 @@ def test_each_value_of_the_other_condition_has_a_panel_with_the_same_axis(compar
     assert [note.text for note in figure.layout.annotations] == titles and not left_out(figure)
     assert figure.layout.yaxis.range == figure.layout.yaxis2.range
     names = [line.name for line in figure.data if line.showlegend and line.name != "ideal"]
-    assert sorted(names) == ["baseline", "ddp", "gossip"]
+    assert sorted(names) == ["ddp", "gossip", "untuned baseline"]
 
 
 def test_curves_have_a_panel_for_each_condition_and_a_method_keeps_its_colour(comparison):
