@@ -249,7 +249,8 @@ def _write_report(tracked: Sequence[Tracked]) -> "ShownReport | None":
     with contained("offline"):
         report_id, _ = write_comparison(tracked[0].settings, comparison)
     problems = [(part.problem, part.headlines, part.figure_keys) for part in parts]
-    return ShownReport(report_id, TABLE, problems, swept, logarithmic=set(swept) - linear)
+    has_chosen_target = any(part.has_chosen_target for part in parts)
+    return ShownReport(report_id, TABLE, problems, swept, set(swept) - linear, has_chosen_target)
 
 
 def _has_number(config: Mapping[str, Any], setting: str) -> bool:

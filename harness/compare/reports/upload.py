@@ -36,6 +36,7 @@ class Part(NamedTuple):
         figure_keys: the keys of its figures on W&B, the most important first.
         swept: the dotted names of the numeric settings over which it has figures.
         logarithmic: the settings in `swept` whose values need a logarithmic axis.
+        has_chosen_target: whether its runs had no target, and are ranked by one that the table has chosen.
     """
 
     problem: str
@@ -43,6 +44,7 @@ class Part(NamedTuple):
     figure_keys: Sequence[str]
     swept: Sequence[str] = ()
     logarithmic: Sequence[str] = ()
+    has_chosen_target: bool = False
 
 
 def upload(runs: Sequence[Run]) -> str:
@@ -78,7 +80,8 @@ def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]
         if sentences:
             _, conclusion = sentences[0]
             conclusions.append(f"{table.problem}: {conclusion}")
-        parts.append(Part(table.problem, sentences, list(drawn_by_key), swept, logarithmic))
+        has_chosen_target = any(run.has_chosen_target for run in table.runs)
+        parts.append(Part(table.problem, sentences, list(drawn_by_key), swept, logarithmic, has_chosen_target))
     rows = records(runs)
     groups = {run.manifest.get("group") for run in runs}  # the jobs of one sweep share a group
     summary: dict[str, Any] = {}

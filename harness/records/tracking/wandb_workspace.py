@@ -2,7 +2,8 @@
 
 It opens with panels that W&B draws from the runs' configs, summaries and rows, so they follow W&B's filters and show
 later runs. A panel for which no run has data is left out. The report's conclusion and figures follow. These come from a
-run of their own, since W&B's scatter plots cannot draw a line for a group.
+run of their own, since W&B's scatter plots cannot draw a line for a group. If the report has chosen the target, it
+comes first, since no run's summary has a speedup to that target.
 """
 
 import re
@@ -118,6 +119,7 @@ class ShownReport:
         parts: for each problem, its name, its labelled sentences, and the keys of its figures in the report's order.
         swept: the dotted names of the numeric settings that vary among the compared runs.
         logarithmic: those of them that get a logarithmic axis.
+        has_chosen_target: whether some runs had no target, and are ranked by one that the report has chosen.
     """
 
     id: str
@@ -125,6 +127,7 @@ class ShownReport:
     parts: Sequence[tuple[str, Sequence[tuple[str, str]], Sequence[str]]]
     swept: Sequence[str] = ()
     logarithmic: Collection[str] = ()
+    has_chosen_target: bool = False
 
 
 def build_workspace(
@@ -148,15 +151,19 @@ def build_workspace(
     with_curves: list[ShownRun | ShownBaseline] = [*runs, *baselines]
     ids = [report.id] if report else []
     ids += [run.id for run in with_curves]
+    summary_keys = {key for run in runs for key in run.summary}
+    is_report_first = report is not None and report.has_chosen_target
+    if is_report_first:  # each run has another common value, so these results would contradict the table
+        summary_keys -= {*AT_COMMON_VALUE, "target/common_value"}
     panels = _Panels(
-        summary_keys={key for run in runs for key in run.summary},
+        summary_keys=summary_keys,
         row_keys={key for run in runs for key in run.row_keys},
         simulated_ids=[run.id for run in with_curves if run.is_simulated],
         limit=len(ids) + LATER_RUNS,
     )
-    sections = _list_first_sections(panels, report, averages_seeds)
-    if report:
-        sections += _list_report_sections(report)
+    of_runs = _list_first_sections(panels, report, averages_seeds)
+    of_report = _list_report_sections(report) if report else []
+    sections = of_report + of_runs if is_report_first else of_runs + of_report
     sections += _list_folded_sections(panels)
     return Workspace(
         entity=entity,

@@ -8,7 +8,7 @@ import pytest
 from commands import module
 from patience import PATIENCE_S
 from run_folders import write_run, write_twins
-from trained_runs import curve, write_sweep, write_trained
+from trained_runs import curve, write_baseline, write_sweep, write_trained
 from wandb_files import read_offline
 
 from harness.commands.dashboard import dashboard, end_with_workspace
@@ -22,6 +22,7 @@ from harness.errors import UserError
 from harness.records.record import Record
 from harness.records.tracking import WandB, wandb_log
 from harness.settings.build import instantiate
+from harness.target import Target
 from harness.terminal.commands import typed
 
 
@@ -123,6 +124,22 @@ def test_the_conclusion_the_figures_and_the_table_of_the_report_follow_the_curve
     assert [{key: row[key] for key in row if row[key] is not None} for row in rows] == records(runs)
     list(dashboard([str(sweep)]))
     assert len([*tmp_path.glob("wandb/offline-run-*")]) == 1, "the same comparison is written once"
+
+
+def test_without_a_target_the_workspace_opens_with_the_speedups_of_the_table(tmp_path):
+    baseline = write_baseline(tmp_path, "sgd", curve(2, 4.0, rows=40), target=Target(None))
+    for name, epoch_s, needs in (("ddp", 1.0, 2.5), ("diloco", 0.5, 7.5)):
+        rows = curve(needs, epoch_s, rows=40)
+        own_speedup = {"speedup__time_to_common_value": 6.1}
+        write_trained(tmp_path / "sweep" / name, name, rows, baseline, Target(None), tracked(tmp_path), **own_speedup)
+    list(dashboard([str(tmp_path / "sweep")]))
+    run_set, sections = saved(tmp_path)
+    assert [section["name"].partition(":")[0] for section in sections[:3]] == ["Conclusion", "Results", "Table"]
+    logged = read_offline(tmp_path, run_set["filters"]["filters"][-1]["value"][0])
+    (key,) = sections[1]["panels"][0]["config"]["mediaKeys"]
+    speedups = [row["simulated_time_to_target_speedup"] for row in records(read_runs([tmp_path / "sweep"])[0])]
+    assert logged.read_file(logged.rows[0][key])["data"][0]["x"] == pytest.approx(speedups)
+    assert "common_value" not in json.dumps([run_set, sections])
 
 
 @pytest.mark.parametrize("group", ["rate=0.1+more", "a" * 200])
