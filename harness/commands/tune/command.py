@@ -111,7 +111,7 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
         entries = [contest.entry(row) for contest, _ in answers for row in contest.rows]
         kept_folder = folder if keeps_files else None
         contests = [contest for contest, _ in answers]
-        print_ending(console, contests, given.seeds, kept_folder)
+        print_ending(console, contests, kept_folder)
         _write_results(answers, entries, kept_folder, given, console)
         if given.recipe:
             if was_scheduled:
@@ -255,7 +255,7 @@ def _write_results(
     from harness.commands.tune.page import page, write_figures  # noqa: PLC0415 - plotly takes a second
 
     _save(options.json, to_json(entries, indent=1) + "\n")
-    html = page(answers) if folder or options.html else ""
+    html = page(answers, folder) if folder or options.html else ""
     _save(options.html, html)
     if folder is not None:
         fits = []

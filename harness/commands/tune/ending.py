@@ -9,6 +9,7 @@ from harness.commands.tune.answer import Contest, Measured, describe_repeating_c
 from harness.commands.tune.panels import rank_winners
 from harness.commands.tune.study import grouped
 from harness.compare.grouping.design import count_workers
+from harness.compare.ranking.rows import Table
 from harness.compare.text.brief import count_further_doubts, show_conclusion, show_ranking
 from harness.compare.text.caveats import list_doubts
 from harness.compare.text.conclusion import list_names
@@ -23,7 +24,7 @@ from harness.terminal.console import Terminal
 ABOVE_RANKING = ("target", "baseline")  # the labels of `lines.sentences` without which the ranking cannot be read
 
 
-def print_ending(console: Terminal, contests: Sequence[Contest], num_seeds: int, folder: Path | None) -> None:
+def print_ending(console: Terminal, contests: Sequence[Contest], folder: Path | None) -> None:
     """Print the rankings, the conclusion and the winner's command. `folder` is None if no files are kept."""
     ranked = []
     for of_problem in grouped(contests, lambda contest: contest.rows[0].winner.row.contest[:2]):  # with both clocks
@@ -31,9 +32,7 @@ def print_ending(console: Terminal, contests: Sequence[Contest], num_seeds: int,
         if table:
             ranked.append(table)
             show_ranking(table, console, _list_notes(of_problem))
-    doubts = [*_doubt_missing_rows(contests), *_doubt_seeds(contests, num_seeds, folder)]
-    doubts += [doubt for doubt in list_doubts(ranked) if doubt.label != LABEL]  # `LABEL` has a sweep's commands
-    doubts.sort(key=lambda doubt: doubt.rank)
+    doubts = list_tuning_doubts(contests, ranked, folder)
     show_conclusion(ranked, doubts, console)
     winner = contests[0].rows[0]
     if winner.summaries:
@@ -41,6 +40,13 @@ def print_ending(console: Terminal, contests: Sequence[Contest], num_seeds: int,
         console.say(f"to repeat   {command}")
     if folder is not None and len(doubts) > 1:
         console.say(f"details     {count_further_doubts(doubts)}see the report")
+
+
+def list_tuning_doubts(contests: Sequence[Contest], ranked: Sequence[Table], folder: Path | None) -> list[Doubt]:
+    """Return the ranked doubts about some contests, given the tables of their runs."""
+    doubts = [*_doubt_missing_rows(contests), *_doubt_seeds(contests, folder)]
+    doubts += [doubt for doubt in list_doubts(ranked) if doubt.label != LABEL]  # `LABEL` has a sweep's commands
+    return sorted(doubts, key=lambda doubt: doubt.rank)
 
 
 def _list_notes(contests: Sequence[Contest]) -> list[tuple[str, str]]:
@@ -57,10 +63,11 @@ def _doubt_missing_rows(contests: Sequence[Contest]) -> Iterator[Doubt]:
                 yield Doubt(MISSED_TARGET, "no result", f"{row.winner.row} has no result, since {why_not(row)}")
 
 
-def _doubt_seeds(contests: Sequence[Contest], num_seeds: int, folder: Path | None) -> Iterator[Doubt]:
+def _doubt_seeds(contests: Sequence[Contest], folder: Path | None) -> Iterator[Doubt]:
     """Yield a doubt with the command that adds about as many seeds as the undecided contests need, if there are any."""
     contest = max(contests, key=lambda contest: contest.seeds_needed)
     needed = contest.seeds_needed
+    num_seeds = len(contest.fastest.winner.runs)
     if needed <= num_seeds:
         return
     rivals = []

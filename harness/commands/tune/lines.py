@@ -1,4 +1,4 @@
-"""The answer of a tuning in words and tables, for the terminal and the report."""
+"""The answer of a tuning in words and tables, for its report. `ending.py` prints less."""
 
 import math
 from collections.abc import Iterator, Sequence
@@ -55,7 +55,6 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
         settings = _format_tuned(baseline, with_rate=True)
         yield "baseline", f"sequential, {settings}, {time}{_describe_missed_seeds(baseline)}"
     yield from (("efficiency", text) for text in explain_efficiencies(contest))
-    yield from _list_caveats(contest)
     for scaling in scalings:
         if scaling.fit is not None:
             yield "scaling", f"{name_of(scaling, scalings)}: {critical_batch(scaling)}"
@@ -69,22 +68,6 @@ def _describe_conditions(setup: Setup) -> Iterator[tuple[str, str]]:
         yield "timed as", describe_sources(setup)
     if setup.scaling.note:
         yield "scaled by", setup.scaling.note
-
-
-def _list_caveats(contest: Contest) -> Iterator[tuple[str, str]]:
-    """Yield a label and a sentence for each row without a result, each warning, and each doubt about the times."""
-    for row in contest.rows:
-        warnings = [summary["run/warning"] for summary in row.summaries.values() if "run/warning" in summary]
-        if not row.summaries:
-            yield "no result", f"{row.winner.row}: {why_not(row)}"
-        elif warnings:
-            yield "warning", f"{row.winner.row}: {warnings[0]}"
-    entries = [contest.entry(row) for row in contest.rows]
-    entries += [entries[0]["baseline"]] if contest.baseline else []  # a row's entry holds that of the baseline
-    if any(entry["disturbed"] for entry in entries):
-        yield "disturbed", "other programs took the cores of some runs, whose times are too long: tune on idle cores"
-    if any(entry["rough"] for entry in entries):
-        yield "rough", "times with ~ lie between evaluations that are more than 5% apart"
 
 
 def critical_batch(scaling: Scaling) -> str:
@@ -125,12 +108,12 @@ def table(contest: Contest) -> list[Cells]:
         cells |= {"workers": str(row.num_workers), "global batch": f"{row.global_batch:,}"}
         cells["learning rate"] = f"{entry['learning_rate']:g}" if row.winner.runs else ""
         cells["tuned"] = _format_tuned(row, with_rate=False) if row.winner.runs else ""
-        cells["time to target"] = ("~" if entry["rough"] else "") + _format_time(contest, entry["time_to_target_s"])
+        cells["time to target"] = _format_time(contest, entry["time_to_target_s"])
         cells["95% interval"] = _format_interval(row)
         cells["speedup = throughput x stat."] = _format_speedup(entry)
         ends = entry["speedup_low"], entry["speedup_high"]
         cells["its interval"] = "" if None in ends else " to ".join(map(_format_factor, ends))
-        cells[" "] = "disturbed" if entry["disturbed"] else ""  # a column without a heading
+        cells[" "] = ", ".join(mark for mark in ("disturbed", "rough") if entry[mark])  # a column without a heading
         needs_no_count = row.is_whole or not row.winner.runs  # all of its seeds held the target, or none ran
         cells["seeds"] = "" if needs_no_count else f"{len(row.summaries)} of {len(row.winner.runs)}"
         rows.append(cells)

@@ -12,7 +12,9 @@ from rich.table import Table as Grid
 
 from harness.commands.tune import lines as words
 from harness.commands.tune.answer import Contest
+from harness.commands.tune.ending import list_tuning_doubts
 from harness.commands.tune.panels import draw_panels, rank_winners
+from harness.commands.tune.recipe_rows import format_command
 from harness.commands.tune.scaling import Scaling
 from harness.commands.tune.study import grouped
 from harness.compare.grouping.statistics import Interval, geometric_mean
@@ -28,6 +30,7 @@ from harness.compare.text.answer import headlines
 from harness.compare.text.grids import lay_out_grid
 from harness.compare.text.sentences import join_words
 from harness.records.colours import shade_variants
+from harness.runner.advice.tune_command import would_follow_recipe
 
 READING = {  # the caption of each figure
     "speedup_over_workers": "Each point shows the tuned baseline's time to the target divided by that of the runs with "
@@ -42,8 +45,8 @@ HEADLINES = ("fastest", "baseline")  # the labels of the sentences above the pan
 Answered = tuple[Contest, Sequence[Scaling]]  # the ranking of one problem and clock, and how its algorithms scale
 
 
-def page(answers: Sequence[Answered]) -> str:
-    """Return the report of a tuning as one HTML page. The two clocks of a problem share their panels."""
+def page(answers: Sequence[Answered], folder: Path | None = None) -> str:
+    """Return the report of the tuning in a folder as one HTML page. The two clocks of a problem share their panels."""
     body: list[str] = []
     drawn: list[str] = []  # `report` collects the page's figures here
     for of_problem in _group_by_problem(answers):
@@ -56,6 +59,8 @@ def page(answers: Sequence[Answered]) -> str:
         for contest, scalings in of_problem:
             clock = f", {contest.setup.hardware.kind}" if len(of_problem) > 1 else ""
             body += _render_details(contest, scalings, clock)
+        doubts = list_tuning_doubts(contests, [table] if table else [], folder)
+        body += report.show_sentences([(doubt.label, doubt.text) for doubt in doubts], "caveats")
         body += report.fold_details(_list_details(table, panels))
         body += report.fold_figures(_caption_figures(of_problem), drawn)
     problems = dict.fromkeys(contest.setup.choices["problem"] for contest, _ in answers)
@@ -107,7 +112,11 @@ def _render_details(contest: Contest, scalings: Sequence[Scaling], clock: str) -
         yield report.fold(heading, show_ranking(_lay_out_table(predicted)))
     commands = [contest.entry(row)["command"] for row in contest.rows if row.winner.runs]
     items = [f"<li><code>{escape(line)}</code></li>" for line in commands]
-    yield report.fold(f"commands{clock}", ["<ol>", *items, "</ol>"])
+    offer = []
+    if contest.baseline and would_follow_recipe(contest.setup):
+        command = escape(format_command(contest.rows[0].winner.row))
+        offer = [f"<p>For fair defaults on any number of workers, measure a recipe: <code>{command}</code></p>"]
+    yield report.fold(f"commands{clock}", ["<ol>", *items, "</ol>", *offer])
 
 
 def _caption_figures(answers: Sequence[Answered]) -> dict[str, Captioned]:

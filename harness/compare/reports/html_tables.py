@@ -12,7 +12,7 @@ from rich.text import Text
 from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS
 
 SIZES = TIME_UNITS | BYTE_UNITS | {f"{unit}/s": size for unit, size in BYTE_UNITS.items()}
-QUANTITY = re.compile(rf"(~?)([\d,.]+) (virtual )?({'|'.join(SIZES)})( in all)?")  # such as "~1.5 virtual ms"
+QUANTITY = re.compile(rf"([\d,.]+) (virtual )?({'|'.join(SIZES)})( in all)?")  # such as "1.5 virtual ms"
 CLOCK_UNIT = " "  # the heading of a comparison's column with the unit of the time on its left, such as "virtual ms"
 IN_CLOCK_UNIT = ("95%\ninterval", "time per\nepoch")  # these columns have that unit too
 
@@ -88,11 +88,11 @@ def _lift_unit(column: _PageColumn) -> _PageColumn:
     quantities = {text: match.groups("") for text, match in matches.items() if match}
     if not quantities or len(quantities) < len(matches):
         return column
-    _, _, virtual, smallest, _ = min(quantities.values(), key=lambda parts: SIZES[parts[3]])
+    _, virtual, smallest, _ = min(quantities.values(), key=lambda parts: SIZES[parts[2]])
     numbers = {"": ""}
-    for text, (mark, digits, _, unit, remark) in quantities.items():
+    for text, (digits, _, unit, remark) in quantities.items():
         number = Decimal(digits.replace(",", "")) * round(SIZES[unit] / SIZES[smallest])  # a decimal keeps its digits
-        numbers[text] = f"{mark}{number.normalize():,f}{remark}"
+        numbers[text] = f"{number.normalize():,f}{remark}"
     cells = [Text(numbers[text]) for text in column.texts]
     return replace(column, heading=f"{column.heading}\n({virtual}{smallest})", cells=cells)
 

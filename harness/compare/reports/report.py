@@ -21,7 +21,7 @@ from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped
 from harness.compare.reports.export import Captioned, name_figures
 from harness.compare.reports.html_tables import show_grid, show_ranking
-from harness.compare.text.answer import describe_versions, list_details, summarize
+from harness.compare.text.answer import list_details, summarize
 from harness.compare.text.caveats import caveats
 from harness.compare.text.partners import versions
 from harness.compare.text.sentences import counted, join_words
@@ -217,10 +217,9 @@ def _show_section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures
     yield f"<h2>{escape(title(table))}</h2>"
     yield from show_sentences(summarize(table))
     yield fold(heading, show_ranking(ranking), is_open=ranking.row_count <= OPEN_LINES or not plots)
-    versions_differ = list(describe_versions(table))  # this detail is a warning, so it is not folded
-    yield from show_sentences([*caveats(table), *versions_differ], "caveats")
+    yield from show_sentences(caveats(table), "caveats")
     yield from show_figures(opened, figures)
-    yield from fold_details([detail for detail in list_details(table) if detail not in versions_differ])
+    yield from fold_details(list_details(table))
     winners = lay_out_winners(table)
     if winners:
         yield fold(WINNERS, show_grid(winners))

@@ -7,14 +7,14 @@ from harness.compare.ranking.lines import Line
 from harness.compare.text.doubts import FEW_SEEDS, MINOR, MISSED_TARGET, UNFAIR_RATE, WRONG_TIME, Doubt
 from harness.compare.text.sentences import blank_details, counted, join_words
 from harness.compare.text.tuning import list_jobs, widen_tune_command
-from harness.terminal.caveats import Caveat
+from harness.terminal.caveats import NO_EXCHANGE, Caveat
 from harness.terminal.speedup import FAIR
 
 # Labels by the kind of caveat. These two replace the usual ones, since a comparison has other lines labelled baseline.
 LABELS = {"short_baseline": "short baselines", "no_baseline": "no baseline"}
 # Ranks by the kind of caveat. Any other kind says that a time or a result may be wrong.
 RANKS = {"unfair": UNFAIR_RATE, "noisy_target": FEW_SEEDS}
-RANKS |= dict.fromkeys(("unsteady", "short_baseline", "no_baseline"), MISSED_TARGET)
+RANKS |= dict.fromkeys((NO_EXCHANGE, "unsteady", "short_baseline", "no_baseline"), MISSED_TARGET)  # a missing result
 RANKS |= dict.fromkeys(("old_baseline", "machines", "autograd", "unpriced", "slow_data"), MINOR)
 RANKS |= dict.fromkeys(("uncompiled", "unlogged"), MINOR)
 LISTED = 3  # the most values of a setting by which rows are named
