@@ -45,6 +45,7 @@ BESIDE_SPEEDUP = {  # by the name of a picture with two panels: the figure that 
     "scaling": "throughput_over_workers",
 }
 FIRST_PICTURE = "docs/pictures/both_clocks.svg"  # at the top of the README, and not below the example that draws it
+REPORT_PICTURE = "docs/pictures/report.png"
 PICTURES = (*BESIDE_SPEEDUP, *HEADINGS)  # the manual's other pictures come from experiments, or are drawings
 
 
@@ -84,6 +85,30 @@ def draw_picture(name: str, report: Path) -> go.Figure:
     return figure_of(report, HEADINGS[name])
 
 
+def find_newest_report(folder: Path) -> Path:
+    """Return the report that was written last below a folder."""
+    return max(folder.rglob("report.html"), key=lambda path: path.stat().st_mtime)
+
+
+def photograph_page(page: Path, picture: Path) -> None:
+    """Write the top of an HTML page as a PNG file.
+
+    Raises:
+        UserError: if no browser is installed.
+    """
+    browser = shutil.which("chromium") or shutil.which("google-chrome")
+    if browser is None:
+        raise UserError(f"{picture.name} needs a browser: install Chrome or Chromium")
+    options = [
+        "--headless",
+        "--no-sandbox",
+        "--hide-scrollbars",
+        "--virtual-time-budget=8000",
+        "--window-size=1280,1200",
+    ]
+    subprocess.run([browser, *options, f"--screenshot={picture}", page.as_uri()], check=True, capture_output=True)
+
+
 def copy_lecture_picture(folder: Path, pictures: list[Path]) -> None:
     """Copy the picture of the last lecture in a folder to these files.
 
@@ -115,9 +140,9 @@ def refresh(page: Path, kinds: list[str]) -> None:
             pictures = [page.parent / name for name in example.pictures if Path(name).stem in PICTURES]
             if page.name == "README.md" and "sim_here" in example.commands:  # the sweep on both clocks
                 pictures.append(ROOT / FIRST_PICTURE)
+                photograph_page(find_newest_report(folder), ROOT / REPORT_PICTURE)
             for picture in pictures:
-                report = max(folder.rglob("report.html"), key=lambda path: path.stat().st_mtime)  # the newest
-                save(draw_picture(picture.stem, report), picture)
+                save(draw_picture(picture.stem, find_newest_report(folder)), picture)
 
 
 def main(kinds: list[str]) -> int:

@@ -27,7 +27,9 @@ def assert_as_shown(printed, example):
 
     The noisy loss of mnist1d may then cross it as far away as with another seed, so only the throughput counts there.
     """
-    if is_grid(example) or "problem=mine" in example.commands:
+    if "problem=mine" in example.commands:
+        assert "local_sgd on 4 workers" in printed, printed
+    elif is_grid(example):
         assert re.search(r"^1 +local_sgd", printed, re.M), printed
     elif STUDY in example.commands or example.shown.startswith("ranking of mnist1d"):
         found, shown = (sorted(numbers(THROUGHPUT, each)) for each in (printed, example.shown))
