@@ -9,17 +9,15 @@ level is as good as what the better half's last row had halfway to its own. Othe
 much would just miss. The target is the easiest level of all conditions, so that each of them has a result.
 
 A row does not count if it cannot win, has too few evaluations, has hardly improved or has lost its level again. Neither
-does a short try: a row whose training has also run for longer, or that has at most a fifth of the typical row's
-samples. The *typical* row is the median one if each counts by its samples, so that many short tries do not outweigh a
-few long runs. If no row is left, the table is ranked by throughput.
+does a short try: a row whose training has also run for longer, or that has at most a fifth of the samples of the second
+longest row. So many tries do not outweigh two long runs, and one long run does not turn a whole study into tries.
+If no row is left, the table is ranked by throughput.
 """
 
 import math
-from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from decimal import ROUND_CEILING, Context
-from itertools import accumulate
 
 from harness.compare.grouping.cells import Cell, cells
 from harness.compare.grouping.design import Design
@@ -36,7 +34,7 @@ from harness.terminal.caveats import has_invalid_time
 LEVEL_AT = 0.75  # a row's level is read after this fraction of its samples
 LEAST_FALL = 0.01  # a metric has hardly improved if it has moved by no more than this fraction of its initial value
 FEWEST_EVALUATIONS = 4  # a curve needs this number of evaluations after that of the initial model
-MUCH_LONGER = 5  # a row does not count if the typical row has at least this multiple of its samples
+MUCH_LONGER = 5  # a row does not count if the second longest row has at least this multiple of its samples
 DIGITS = 4  # the target is rounded to the digits that are printed, so that `--target` can repeat it
 ALIKE = 0.01  # runs learn alike if their final losses differ by at most this fraction of the fall from the initial loss
 ROUNDING = 1e-6  # they also do if their final losses differ by at most this fraction, as float32's rounding may cause
@@ -146,7 +144,7 @@ def _find_learners(rows: Sequence[Cell], goal: Target) -> list[Learner]:
 
 
 def _drop_short_rows(learners: Sequence[Learner]) -> list[Learner]:
-    """Drop each row whose training has also run for longer, and then each that is much shorter than the typical one.
+    """Drop each row whose training has also run for longer, and each that is much shorter than the second longest.
 
     Equal budgets may give different numbers of samples, as `budget.seconds` does on two networks. Both rows then stay.
     """
@@ -156,12 +154,11 @@ def _drop_short_rows(learners: Sequence[Learner]) -> list[Learner]:
     for learner in by_length:
         if not _has_shorter_budget(learner.row, longest_by_training[learner.training]):
             remaining.append(learner)
-    totals = list(accumulate(_count_samples(learner.row) for learner in remaining))
-    typical_row = remaining[bisect_left(totals, totals[-1] / 2)].row
+    long_row = remaining[-2 if len(remaining) > 2 else -1].row  # of two rows, the shorter one may be a try
     kept = []
     for learner in remaining:
-        is_much_shorter = MUCH_LONGER * _count_samples(learner.row) <= _count_samples(typical_row)
-        if not (is_much_shorter and _has_shorter_budget(learner.row, typical_row)):
+        is_much_shorter = MUCH_LONGER * _count_samples(learner.row) <= _count_samples(long_row)
+        if not (is_much_shorter and _has_shorter_budget(learner.row, long_row)):
             kept.append(learner)
     return kept
 

@@ -367,6 +367,15 @@ def test_many_short_tries_do_not_outweigh_two_long_runs(tmp_path):
     assert "<= 0.5 " in title and "some shorter runs do not count" in title
 
 
+def test_one_long_run_does_not_turn_a_study_into_tries(tmp_path):
+    for workers, needs in ((2, 1), (16, 30)):
+        for name, epoch_s in (("all_reduce", 3.0), ("local_sgd", 1.0)):
+            add(tmp_path, name, epoch_s, needs, workers=workers)
+    config = {"budget": {"epochs": 100.0}, "hardware": {"network": {"latency_s": 0.0}}}
+    write_trained(tmp_path / "reference", "sgd", curve(1, epochs=100), None, NO_TARGET, config, workers=1)
+    assert read_level(tmp_path) == pytest.approx(0.8, abs=1e-3)
+
+
 @pytest.mark.parametrize("study", [[(2, 1), (16, 30)], [(2, 1), (4, 2), (16, 30)]], ids=str)
 def test_longer_runs_under_one_condition_leave_the_other_conditions_their_results(tmp_path, study):
     for workers, needs in study:
