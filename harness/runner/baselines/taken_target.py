@@ -2,14 +2,19 @@
 
 The sequential run that the target comes from is stored in the index, so that runs with other seeds, algorithms and
 numbers of workers take the same one. A run with checkpoints also keeps its target in its manifest, for a resume.
+
+A sweep keeps its first job's target in its folder. So all its jobs land in one table, even if their optimizers or
+budgets differ, or if their code writes files.
 """
 
+import json
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from harness.budget import USUAL_EPOCHS, Budget
 from harness.environment.claims import claim
+from harness.records.canonical import to_json
 from harness.records.index import RunIndex, key
 from harness.records.record import Record
 from harness.runner.baselines.setups import make_matching_baseline
@@ -40,7 +45,7 @@ def take_target(setup: Setup, progress: Progress, resumes: bool = False) -> Setu
             return set_target(setup, Learning(**stored["learning"]))
     if setup.settings.baseline != "tuned" or why_not_tunable(setup) or why_no_room(make_matching_baseline(setup)):
         return setup
-    return set_target(setup, _find_learning(setup, progress))
+    return set_target(setup, _find_shared_learning(setup, progress))
 
 
 def set_target(setup: Setup, learning: Learning) -> Setup:
@@ -65,6 +70,22 @@ def count_budget_epochs(setup: Setup) -> float:
     return setup.epochs if setup.settings.budget.limits_samples else USUAL_EPOCHS
 
 
+def _find_shared_learning(setup: Setup, progress: Progress) -> Learning:
+    """Return the sequential run from which the jobs of a sweep take their target, or that of a single run."""
+    sweep = setup.invocation.sweep
+    if not sweep:
+        return _find_learning(setup, progress)
+    target = setup.settings.target
+    name = f"target-{key({'target': [identify_problem(setup), target.metric, target.rises]})}.json"
+    file = Path(sweep.directory, name)
+    with claim(str(file)):  # a lock, since another job may be searching now
+        if file.exists():
+            return Learning(**json.loads(file.read_text(encoding="utf-8")))
+        learning = _find_learning(setup, progress)
+        Record(file.parent).attach(name, lambda aside: aside.write_text(to_json(vars(learning)), encoding="utf-8"))
+        return learning
+
+
 def _find_learning(setup: Setup, progress: Progress) -> Learning:
     """Return the best sequential run that the index has, or else search for it and add it."""
     target = setup.settings.target
@@ -73,25 +94,19 @@ def _find_learning(setup: Setup, progress: Progress) -> Learning:
     index = RunIndex(Path(setup.settings.runs_dir))
     origin = make_origin(setup)
     run_key = key({"target": origin.key, "epochs": epochs})
-    sweep_key = None
-    if sweep := setup.invocation.sweep:  # its jobs belong into one table, even if their optimizers or budgets differ
-        sweep_key = key({"target": [sweep.directory, identify_problem(setup), target.metric, target.rises]})
-    with claim(sweep_key or run_key):  # a lock, since another job may be searching now
-        # A sweep keeps its target even if a file has changed since, as a log does that the user's code appends to.
-        record = index.find(sweep_key) if sweep_key else None
-        if record is not None:
-            return Learning(**record.manifest()["learning"])
-        record = index.find(run_key)
-        if record is None or origin.dependencies.changed(record):
-            search = find_best_learning("", target, make_matching_baseline(setup).algorithm.learning_rate, epochs)
-            learning = run_baseline_search(search, setup, progress, "taking a target from sequential training")
-            if not setup.tracking.writes_files:
-                return learning
+    keys = [run_key]
+    if sweep := setup.invocation.sweep:  # release 0.17 kept a sweep's target under this key
+        keys.insert(0, key({"target": [sweep.directory, identify_problem(setup), target.metric, target.rises]}))
+    with claim(run_key):  # a lock, since another command may be searching now
+        for record in map(index.find, keys):
+            if record is not None and not origin.dependencies.changed(record):
+                return Learning(**record.manifest()["learning"])
+        search = find_best_learning("", target, make_matching_baseline(setup).algorithm.learning_rate, epochs)
+        learning = run_baseline_search(search, setup, progress, "taking a target from sequential training")
+        if setup.tracking.writes_files:
             best = use_whole_budget(make_baseline_with(setup, ((RATE, learning.rate),)), SEEDS[0], epochs)
             _, record = measure_baseline(best, index, progress)
             assert record is not None
             record.amend({"learning": vars(learning)})
             index.add(run_key, record)
-        if sweep_key:
-            index.add(sweep_key, record)
-    return Learning(**record.manifest()["learning"])
+        return learning

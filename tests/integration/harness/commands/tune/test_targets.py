@@ -3,6 +3,7 @@
 import json
 import re
 import shlex
+import shutil
 from pathlib import Path
 
 import pytest
@@ -121,6 +122,14 @@ def test_the_jobs_of_a_sweep_share_one_target_although_a_metric_appends_to_a_fil
     run(folder, "-m", *RUN, *jobs, "+problem.metrics.error={_target_:steep_rows.log_error,_partial_:true}")
     levels = [read_summary(path.parent)["target/value"] for path in folder.glob("out/*/summary.json")]
     assert len(levels) == 4 and len(set(levels)) == 1
+
+
+def test_a_new_sweep_in_the_place_of_a_deleted_one_takes_its_own_target(folder):
+    sweep = "-m", *RUN, "budget.epochs=1", "hydra.sweep.dir=out"
+    assert read_level(run(folder, *sweep)) == LEVEL
+    shutil.rmtree(folder / "out")
+    (folder / "study" / "steep_rows.py").write_text(MODULE.replace("inputs, targets)", "inputs, targets / 10)"))
+    assert read_level(run(folder, *sweep)) < 0.1
 
 
 def test_a_tuning_from_python_takes_its_target_on_the_typed_metric(tmp_path):
