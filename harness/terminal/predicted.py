@@ -24,7 +24,9 @@ def predicted(summary: dict[str, Any]) -> str:
         parts.append(f"{written(prediction['tokens_per_s_per_device'], digits=4)} tokens/s a device")
     if "mfu" in prediction:
         remark = ""
-        if prediction["mfu"] > 1:
+        if prediction["mfu"] > 1 and prediction.get("compute_dtype") == "float32":
+            remark = " of the float32 peak, which TF32 exceeds"
+        elif prediction["mfu"] > 1:
             remark = " (above 100%: what causal attention skips counts as work, but takes no time)"
         if "float8" in prediction:
             remark = f" of the {prediction['compute_dtype']} peak"

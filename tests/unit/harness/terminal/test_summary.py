@@ -6,6 +6,7 @@ from rich.console import Console
 
 from harness.runner.evaluation.warnings import _describe_rise
 from harness.terminal.doubts import explain_doubt
+from harness.terminal.predicted import predicted
 from harness.terminal.summary import _list_details, _list_results, show
 
 TIMED = {"run/id": "1", "speedup/baseline_id": "0", "run/num_workers": 2, "time/clock": "wall"}
@@ -72,3 +73,9 @@ def test_the_manual_explains_every_line():
     text = page("docs/reference/summary.md")
     labels = [label for label, _ in _list_results({}) + _list_details({})]
     assert [label for label in labels if f"`{label}`" not in text] == []
+
+
+def test_an_mfu_above_the_peak_of_float32_is_not_blamed_on_attention():
+    summary = {"predicted/step_s": 0.03, "predicted/mfu": 1.37, "predicted/compute_dtype": "float32"}
+    summary["predicted/peak_memory_bytes_max"] = 2**32
+    assert "MFU 137% of the float32 peak, which TF32 exceeds" in predicted(summary)
