@@ -15,6 +15,7 @@ from harness.commands.tune.study import Winner
 from harness.crossing import DECIDING_GROWTH
 from harness.records.record import Record
 from harness.runner.baselines.trials import try_setup
+from harness.settings.composing import composed
 from harness.target import Target
 from harness.tuning.learning_rate import RateSearch
 from harness.tuning.trials import BATCH, RATE, Result, driven
@@ -78,6 +79,7 @@ def test_the_search_does_not_follow_a_rate_whose_trial_ended_while_it_touched_th
 
 @pytest.mark.parametrize("is_old", [False, True])
 def test_a_comparison_ranks_a_run_that_falls_back_as_a_miss(tmp_path, is_old):
+    composed([], as_hydra=True)  # an objective reads the direction of Hydra's sweeper
     record = Record(write_trained(tmp_path / "a", "touching", make_rows(0.84, 0.85, 0.4), target=ACCURATE))
     assert read_objective(record.summary(), "target/time_s") == math.inf
     if is_old:
