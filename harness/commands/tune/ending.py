@@ -2,6 +2,7 @@
 
 import shlex
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from harness.commands.tune import lines
@@ -30,12 +31,12 @@ def print_ending(console: Terminal, contests: Sequence[Contest], folder: Path | 
     for of_problem in grouped(contests, lambda contest: contest.rows[0].winner.row.contest[:2]):  # with both clocks
         table = rank_winners(of_problem)
         if table:
-            ranked.append(table)
-            show_ranking(table, console, _list_notes(of_problem))
+            ranked.append(replace(table, problem=lines.name_problem(of_problem[0])))
+            show_ranking(ranked[-1], console, _list_notes(of_problem))
     doubts = list_tuning_doubts(contests, ranked, folder)
     show_conclusion(ranked, doubts, console)
     winner = contests[0].rows[0]
-    if winner.summaries:
+    if winner.summaries and len(ranked) == 1:  # the report has the commands for several problems
         command = describe_repeating_call(winner.winner) if is_python_caller() else contests[0].entry(winner)["command"]
         console.say(f"to repeat   {command}")
     if folder is not None and len(doubts) > 1:
@@ -90,4 +91,5 @@ def _name_row(row: Measured) -> str:
     if row.winner.row.case.is_sequential:
         return ONE_WORKER
     name, _hardware, *varied = row.winner.row.series
-    return f"{' '.join([name, *varied])} on {count_workers(row.num_workers)}"
+    settings = [word for word in varied if not word.startswith(("problem", "target", "weights."))]
+    return f"{' '.join([name, *settings])} on {count_workers(row.num_workers)}"

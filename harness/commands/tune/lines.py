@@ -26,11 +26,16 @@ def title(contest: Contest) -> str:
 
 def title_of_problem(contests: Sequence[Contest]) -> str:
     """Return the title of the contests of one problem and target, which differ in their clock."""
-    setup = contests[0].setup
-    variant = [word for word in contests[0].rows[0].winner.row.varied if word.startswith(("problem.", "weights."))]
-    variant += [] if setup.timed_as is None else [f"timed as {setup.choices['timed_as']}"]
     clocks = " and ".join(contest.setup.hardware.clock_kind for contest in contests)
-    return f"{' '.join([setup.choices['problem'], *variant])}, {clocks} time until {setup.settings.target}"
+    return f"{name_problem(contests[0])}, {clocks} time until {contests[0].setup.settings.target}"
+
+
+def name_problem(contest: Contest) -> str:
+    """Return a contest's problem, with the settings that tell it from the others of its tuning."""
+    setup = contest.setup
+    variant = [word for word in contest.rows[0].winner.row.varied if word.startswith(("problem.", "weights."))]
+    variant += [] if setup.timed_as is None else [f"timed as {setup.choices['timed_as']}"]
+    return " ".join([setup.choices["problem"], *variant])
 
 
 def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[str, str]]:

@@ -27,6 +27,7 @@ from harness.compare.reports import report
 from harness.compare.reports.export import Captioned, write_drawn
 from harness.compare.reports.html_tables import show_ranking
 from harness.compare.text.answer import headlines
+from harness.compare.text.conclusion import conclude
 from harness.compare.text.grids import lay_out_grid
 from harness.compare.text.sentences import join_words
 from harness.records.colours import shade_variants
@@ -53,7 +54,7 @@ def page(answers: Sequence[Answered], folder: Path | None = None) -> str:
         contests = [contest for contest, _ in of_problem]
         table = rank_winners(contests)
         body.append(f"<h2>{escape(words.title_of_problem(contests))}</h2>")
-        body += report.show_sentences(_list_headlines(of_problem))
+        body += report.show_sentences([*_list_conclusion(table), *_list_headlines(of_problem)])
         panels = draw_panels(table)
         body += report.show_figures(panels, drawn)
         for contest, scalings in of_problem:
@@ -83,6 +84,11 @@ def write_figures(answers: Sequence[Answered], folder: Path) -> None:
 
 def _group_by_problem(answers: Sequence[Answered]) -> list[list[Answered]]:
     return grouped(answers, lambda answer: answer[0].rows[0].winner.row.contest[:2])  # by problem and target, not clock
+
+
+def _list_conclusion(table: Table | None) -> list[tuple[str, str]]:
+    conclusion = conclude(table) if table else ""
+    return [("conclusion", conclusion)] if conclusion else []
 
 
 def _list_headlines(answers: Sequence[Answered]) -> Iterator[tuple[str, str]]:

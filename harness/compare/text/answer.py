@@ -99,6 +99,8 @@ def _describe_fastest(table: Table, kind: str) -> str:
     first = contest.standing[0] if contest and lines[0].reach.reached else lines[0]  # the leader, or the closest miss
     if first.is_invalid:
         return "no run has a valid time"
+    if table.key != TARGET and first.cell.has_blown_up:
+        return "no run has a result"
     if first.failed_share == 1:  # all of its runs missed the target, or fell back from it
         return _describe_missed_target(table, lines)
     result = f"at {describe_rate(first, table.unit)}" if table.unit else f"in {describe_time(first)}"

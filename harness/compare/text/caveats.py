@@ -30,6 +30,7 @@ def caveats(table: Table) -> Iterator[tuple[str, str]]:
         yield doubt.label, doubt.text
     yield from list_notes(table)
     details = {
+        "common value": _describe_common_values(table),
         "one worker": _describe_measured_twins(table),
         "timed again": _describe_repeated_times(table),
         "other seeds": _describe_other_seeds(table),
@@ -68,14 +69,13 @@ def _doubt_ranking(table: Table) -> Iterator[Doubt]:
     num_lost = sum(len(line.lost) for line in table.lines)
     if num_lost:
         lost = f"{counted(num_lost, 'run')} reached the target and fell back, which ranks as a miss"
-        yield Doubt(MISSED_TARGET, "not held", lost, "a smaller algorithm.learning_rate may hold it")
+        yield Doubt(MISSED_TARGET, "not held", lost, "try a smaller algorithm.learning_rate")
     if needs_calibration(table):
         fix = "calibrate that machine while it is idle, and start a new sweep"
         yield Doubt(MINOR, "calibration", "the twins are far off", fix, typed("calibrate"))
     sentences = {
         ANOTHER: advise_on_other_machines(table),
         "test samples": _describe_test_subset(table),
-        "common value": _describe_common_values(table),
         "rough": rough_sentence(table),
         "ended early": _describe_early_ends(table),
         "earlier rule": _describe_earlier_rule(table),

@@ -208,11 +208,13 @@ def _format_rates(line: Line, unit: str) -> dict[str, str]:
 def _format_time(line: Line, unit: str) -> str:
     if line.time is not None:
         return written(line.time.value / TIME_UNITS[unit])
-    if any(run.status == "diverged" for run in line.cell.runs):
-        return "diverged"
-    if line.missed_s:
+    if line.missed_s and not _has_diverged(line):
         return f"> {written(line.missed_s / TIME_UNITS[unit])}"
     return ""  # a run that passed the target and fell back has no time, and its length is no bound
+
+
+def _has_diverged(line: Line) -> bool:
+    return any(run.status == "diverged" for run in line.cell.runs)
 
 
 def _format_epoch_time(line: Line, unit: str) -> str:
@@ -236,13 +238,15 @@ def _format_remarks(line: Line, is_undecided: bool) -> str:
     lacks_baseline = any(caveat.kind == "no_baseline" for caveat in line.caveats)
     applies = {
         line.reached: True,  # such as "2 of 3 seeds"
+        "diverged": _has_diverged(line),
         "blew up": has_blown_up,
         "not held": line.lost and not has_blown_up,
         "missed": has_missed and not line.lost and not is_undecided,
         "stopped too early": is_undecided,
         "never averaged" if line.has_never_averaged else "invalid": line.is_invalid,
         **dict.fromkeys(name_marks(line, SPEEDUP), not line.is_invalid),
-        "rough": line.is_rough or line.has_rough_speedup or line.has_rough_common_value,
+        "rough": line.is_rough or line.has_rough_common_value,
+        "rough baseline": line.has_rough_speedup and not line.is_rough,
         "earlier rule" if line.has_earlier_rule else "ended early": line.has_ended_too_soon,
         "baseline ended early": line.has_baseline_ended_too_soon and not line.has_ended_too_soon,
         "no baseline" if lacks_baseline else "short baseline": line.cell.values(LIMIT),

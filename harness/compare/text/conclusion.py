@@ -35,7 +35,7 @@ from harness.compare.text.sentences import (
 from harness.compare.text.simulator import describe_order, describe_typical_error, list_true_twins
 from harness.compare.verdict.contests import KINDS, Contest
 from harness.compare.verdict.duels import THROUGHPUT, is_baseline_unranked, judge_lines, judge_speedup
-from harness.compare.verdict.judge import LOST, WON
+from harness.compare.verdict.judge import LOST, TIED, WON
 from harness.compare.verdict.recommendations import Recommendation, find_main_recommendation, list_recommendations
 from harness.terminal.caveats import SPEEDUP, TIME
 from harness.terminal.summary import written
@@ -84,6 +84,8 @@ def make_sentence(clause: str) -> str:
 def _conclude_clock(table: Table, kind: str) -> dict[str, str]:
     """Return the clauses on the runs of one clock by their topics, some of which may be empty."""
     main = find_main_recommendation(table, kind) if table.key in (TARGET, EPOCH, STEP) else None
+    if all(line.cell.has_blown_up for line in table.on(kind)):
+        return {"choice": "no row has a result, since runs of each have blown up or diverged"}
     if main is None:
         return {}
     recommendations = list_recommendations(table, kind)
@@ -105,8 +107,9 @@ def _conclude_clock(table: Table, kind: str) -> dict[str, str]:
 def _describe_miss(recommendation: Recommendation) -> str:
     """Return what follows if no cell has held the target in all its runs."""
     contest = recommendation.contest
-    have_some_seeds_reached = any(line.reached for line in contest.lines)  # `reached` is a text such as "2 of 3 seeds"
-    held = "held the target with all seeds" if have_some_seeds_reached else "held the target"
+    held = "reached and kept the target" if any(line.lost for line in contest.lines) else "reached the target"
+    if any(line.reached for line in contest.lines):  # `reached` is a text such as "2 of 3 seeds"
+        held += " with all seeds"
     if contest.lines[-1].is_invalid:  # invalid cells are ranked last
         held += " in a valid time"
     if contest.result.is_led_by_baseline and not contest.result.duels:
@@ -121,25 +124,26 @@ def _describe_choice(table: Table, recommendation: Recommendation) -> str:
     best = lines[0]
     verdict = judge_speedup(best, contest.key)
     rival = ONE_WORKER if _has_tuned_baseline(table, best) else f"{ONE_WORKER}, whose rate is not tuned"
+    marks = _describe_marks(lines, SPEEDUP if verdict else TIME)
     if contest.key in (THROUGHPUT, EPOCH):
         rate = f"{_describe_speedups([best], contest.key)} that of {ONE_WORKER}" if verdict else _describe_rate(best)
         verb = "has" if len(lines) == 1 else "have"
-        return f"{_name_with_workers(contest.design, lines, 'and')} {verb} the most throughput, {rate}"
-    fastest = _name_with_workers(contest.design, [best])
+        return f"{_name_with_workers(contest.design, lines, 'and')} {verb} the most throughput, {rate}{marks}"
+    leader = _name_with_workers(contest.design, [best])
     if contest.key == TARGET and is_baseline_unranked(best):
-        return f"{fastest} is undecided against {ONE_WORKER}, which {describe_unranked_baseline(best)}"
+        return f"{leader} is undecided against {ONE_WORKER}, which {describe_unranked_baseline(best)}"
     choice = f"use {_name_with_workers(contest.design, lines)}" + (", the fastest so far" if contest.races else "")
     if verdict is None:
-        return f"{choice}: {'it' if len(lines) == 1 else 'the first'} {_describe_result(table, best)}"
+        return f"{choice}: {_describe_results(table, lines)}{marks}"
     if verdict.wins:
         speedups = _describe_speedups(lines, contest.key)
-        return f"{choice}: {'it is' if len(lines) == 1 else 'they are'} {speedups} as fast as {rival}"
+        return f"{choice}: {'it is' if len(lines) == 1 else 'they are'} {speedups} as fast as {rival}{marks}"
     speedup = _describe_speedups([best], contest.key)
     # A slower cell may still beat its own baseline, if that is slower too. One that stopped early may yet win.
     if contest.races or any(map(recommendation.beats_baseline, contest.finishers)):
-        return f"the fastest so far, {fastest}, has {speedup} the speed of {rival}"
+        return f"the fastest so far, {leader}, has {speedup} the speed of {rival}{marks}"
     beats = "beats" if verdict.outcome == LOST else "clearly beats"
-    return f"nothing {beats} {rival}: the fastest, {fastest}, has {speedup} its speed"
+    return f"nothing {beats} {rival}: {leader} has {speedup} its speed{marks}"
 
 
 def _has_tuned_baseline(table: Table, line: Line) -> bool:
@@ -148,12 +152,11 @@ def _has_tuned_baseline(table: Table, line: Line) -> bool:
 
 
 def _describe_speedups(lines: Sequence[Line], key: str) -> str:
-    """Return the range of some cells' speedups, with words for what makes them less sound."""
+    """Return the range of some cells' speedups."""
     verdicts = filter(None, (judge_speedup(line, key) for line in lines))
     ratios = describe_ratios([verdict.lead for verdict in verdicts])
-    if key == TARGET and any(line.has_rough_speedup for line in lines):
-        ratios = f"about {ratios}"
-    return ratios + _describe_marks(lines, SPEEDUP)
+    is_rough = key == TARGET and any(line.has_rough_speedup for line in lines)
+    return f"about {ratios}" if is_rough else ratios
 
 
 def _describe_marks(lines: Sequence[Line], number: str) -> str:
@@ -169,13 +172,17 @@ def _describe_rate(line: Line) -> str:
     return f"{written(rate.value)} samples a {'second' if line.cell.kind == 'real' else 'virtual second'}"
 
 
-def _describe_result(table: Table, line: Line) -> str:
-    """Return the result of a cell that is compared with no sequential run, as a predicate."""
+def _describe_results(table: Table, lines: Sequence[Line]) -> str:
+    """Return the range of the results of some cells that are compared with no sequential run."""
+    ends = (lines[0], lines[-1])
     if table.unit:
-        return f"has a predicted {describe_rate(line, table.unit)}"
-    if table.key == STEP:
-        return f"takes a predicted {describe_time(line)} a step"
-    return f"reaches the target in {describe_time(line)}{_describe_marks([line], TIME)}"
+        results = [describe_rate(line, table.unit) for line in ends]
+    else:
+        results = [describe_time(line) for line in ends]
+    result = " to ".join(dict.fromkeys(results))
+    if table.key == TARGET:
+        return f"{'it reaches' if len(lines) == 1 else 'they reach'} the target in {result}"
+    return f"the prediction is {result}{'' if table.unit else ' a step'}"
 
 
 def _describe_more_workers(recommendation: Recommendation) -> str:
@@ -184,12 +191,16 @@ def _describe_more_workers(recommendation: Recommendation) -> str:
         return ""
     contest = recommendation.contest
     best = recommendation.lines[0]
-    larger = [line for line in contest.lines if line.cell.num_workers > best.cell.num_workers]
+    method = _name_method(contest.design, best)
+    larger = []
+    for line in contest.lines:
+        if line.cell.num_workers > best.cell.num_workers and _name_method(contest.design, line) == method:
+            larger.append(line)
     if not larger:
-        return "no larger number of workers was tried, and more may be faster still"
+        return f"the table has no row of {method} with more workers, which may be faster still"
     if any(map(contest.has_stopped, larger)):
         return "some runs with more workers stopped too early to be ranked"
-    finishers = [line for line in contest.finishers if line.cell.num_workers > best.cell.num_workers]
+    finishers = [line for line in contest.finishers if id(line) in map(id, larger)]
     if not finishers:
         needed = max(best.cell.values(EPOCHS), default=math.inf)
         misses = [line for line in larger if line.missed_s and not line.cell.has_blown_up and not line.is_invalid]
@@ -197,9 +208,7 @@ def _describe_more_workers(recommendation: Recommendation) -> str:
         return f"more workers miss the target, since {LESS_TAUGHT}" if had_enough else "more workers have no result"
     if contest.key != TARGET:
         return "more workers show no gain in throughput"
-    method = contest.design.identify_method(best.cell)
-    rival = next((line for line in finishers if contest.design.identify_method(line.cell) == method), finishers[0])
-    reason = LESS_TAUGHT if _lacks_efficiency(rival, best) else "the throughput grows too little"
+    reason = LESS_TAUGHT if _lacks_efficiency(finishers[0], best) else "the throughput grows too little"
     return f"more workers show no gain, since {reason}"
 
 
@@ -244,27 +253,30 @@ def _describe_losers(recommendation: Recommendation) -> str:
 def _describe_winners(recommendations: Sequence[Recommendation]) -> str:
     """Return who wins at which values of the swept settings."""
     contests = [recommendation.contest for recommendation in recommendations]
+    counts = {
+        recommendation.lines[0].cell.num_workers for recommendation in recommendations if recommendation.is_certain
+    }
     regions: dict[str, list[Contest]] = {}
     for recommendation in recommendations:
-        regions.setdefault(_name_winner(recommendation), []).append(recommendation.contest)
+        claim = _describe_winner(recommendation, names_workers=len(counts) > 1)
+        regions.setdefault(claim, []).append(recommendation.contest)
     if len(regions) > MOST_WINNERS:
         return f"the winner changes among the {len(contests)} cases tried"
-    clauses = []
-    for winner, region in regions.items():
-        claim = f"{winner} wins" if winner else "nothing clearly wins"
-        clauses.append(f"{claim} {describe_region(region, contests)}")
-    return join_clauses(clauses)
+    return join_clauses([f"{claim} {describe_region(region, contests)}" for claim, region in regions.items()])
 
 
-def _name_winner(recommendation: Recommendation) -> str:
-    """Return the method that beats all others and one worker, or that one worker does; "" if nothing does."""
+def _describe_winner(recommendation: Recommendation, names_workers: bool) -> str:
+    """Return which methods beat all others and one worker, or that one worker does, or that this is undecided."""
     contest = recommendation.contest
     if contest.result.is_led_by_baseline and contest.result.outcome == WON:
-        return ONE_WORKER
+        return f"{ONE_WORKER} wins"
     if not recommendation.is_certain or contest.unlike_rivals:
-        return ""
-    names = {_name_method(contest.design, line) for line in [contest.finishers[0], *contest.tied]}
-    return names.pop() if len(names) == 1 else contest.winner  # the variants of an algorithm may win together
+        return "the winner is undecided" if recommendation.lines else "no row has a result"
+    workers = f" on {count_workers(recommendation.lines[0].cell.num_workers)}" if names_workers else ""
+    names = list(dict.fromkeys(_name_method(contest.design, line) for line in [contest.finishers[0], *contest.tied]))
+    if len(names) == 1 or contest.winner:  # the variants of an algorithm may win together
+        return f"{names[0] if len(names) == 1 else contest.winner}{workers} wins"
+    return f"{list_names(names)}{workers} {'tie' if contest.result.outcome == TIED else 'lead'}"
 
 
 def _name_method(design: Design, line: Line) -> str:

@@ -16,7 +16,8 @@ def describe_region(region: Sequence[Contest], contests: Sequence[Contest]) -> s
     design = contests[0].design
     varied = list_varied_settings(contests)
     if len(region) == len(contests):
-        return f"for every {join_words([design.name_factor(setting) for setting in varied])} tried"
+        names = ["machine" if setting == "hardware" else design.name_factor(setting) for setting in varied]
+        return f"for every {join_words(names)} tried"
     for setting in varied:
         values = sorted({contest.condition[setting] for contest in contests}, key=order_value)
         region_values = {contest.condition[setting] for contest in region}

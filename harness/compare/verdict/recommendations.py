@@ -11,7 +11,7 @@ from harness.compare.ranking.lines import TARGET, Line
 from harness.compare.ranking.rows import Table
 from harness.compare.reading.settings import WORKERS
 from harness.compare.verdict.contests import Contest, hold_contests
-from harness.compare.verdict.duels import is_baseline_unranked, judge_speedup
+from harness.compare.verdict.duels import collect_times, is_baseline_unranked, judge_speedup
 from harness.compare.verdict.judge import TIED
 
 
@@ -70,12 +70,27 @@ def list_recommendations(table: Table, kind: str) -> list[Recommendation]:
     factors = [factor for factor in design.condition_factors if factor != WORKERS]
     recommendations = []
     for group in design.split([line.cell for line in line_by_cell.values()], factors):
-        lines = [line_by_cell[id(cell)] for cell in group.cells]
+        lines = _drop_sequential_rows([line_by_cell[id(cell)] for cell in group.cells], contests[0].key)
         # Over other settings, the question is which algorithm wins, and not which of its variants.
         joins_variants = bool(factors) and WORKERS not in design.factors
         contest = Contest(group.values, lines, contests[0].key, design, joins_variants)
         recommendations.append(Recommendation(contest))
     return recommendations
+
+
+def _drop_sequential_rows(lines: list[Line], key: str) -> list[Line]:
+    """Leave out the cells with one worker that do not beat the baseline, if a parallel cell has a result.
+
+    The baseline competes for them, so that a conclusion says that nothing beats one worker.
+    """
+    if not any(line.cell.num_workers > 1 and collect_times(line, key).by_seed for line in lines):
+        return lines
+    kept = []
+    for line in lines:
+        verdict = judge_speedup(line, key)
+        if line.cell.num_workers > 1 or not line.speedups or (verdict and verdict.wins):
+            kept.append(line)
+    return kept
 
 
 def find_main_recommendation(table: Table, kind: str) -> Recommendation | None:

@@ -147,6 +147,36 @@ def test_a_sweep_over_networks_says_where_the_winner_changes(tmp_path):
     )
 
 
+def test_the_best_number_of_workers_is_named_where_it_changes_with_the_network(tmp_path):
+    study = Study(tmp_path)
+    for bandwidth, workers, epoch_s in ((1e6, 2, 0.5), (1e6, 8, 2), (1e9, 2, 0.5), (1e9, 8, 0.13)):
+        study.add("ddp", epoch_s, workers=workers, bandwidth=bandwidth)
+    expected = "ddp on 2 workers wins at bandwidth=1 MB/s, and ddp on 8 workers wins at bandwidth=1 GB/s."
+    assert study.conclude().endswith(expected)
+
+
+def test_more_workers_of_another_algorithm_say_nothing_about_the_winner(tmp_path):
+    study = Study(tmp_path)
+    for name, workers, epoch_s in (("ddp", 2, 0.5), ("ddp", 4, 0.3), ("gossip", 2, 0.6), ("gossip", 8, 0.4)):
+        study.add(name, epoch_s, workers=workers)
+    assert "The table has no row of ddp with more workers" in study.conclude()
+
+
+def test_a_row_with_one_worker_does_not_hide_that_nothing_beats_it(tmp_path):
+    study = Study(tmp_path)
+    for workers, epoch_s in ((1, 1.0), (4, 2.0)):
+        study.add("ddp", epoch_s, workers=workers)
+    assert re.search("nothing beats one worker.*: ddp on 4 workers has 0.50x its speed", study.conclude())
+
+
+def test_a_sweep_whose_runs_have_all_diverged_names_no_fastest(tmp_path, capsys):
+    for name in ("ddp", "gossip"):
+        write_trained(tmp_path / name, name, curve(2), target=Target(None), run__status="diverged")
+    print_ending(tmp_path)
+    text = capsys.readouterr().out
+    assert "conclusion  No row has a result" in text and text.count(" diverged") == 3
+
+
 def test_one_worker_has_not_beaten_a_setting_that_stopped_too_early(tmp_path):
     study = Study(tmp_path)
     study.add("local", 2.0, typed={"period": 1})

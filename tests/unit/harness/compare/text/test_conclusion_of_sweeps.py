@@ -64,7 +64,7 @@ def test_single_runs_that_are_close_count_as_equal(study):
 def test_a_sweep_that_never_pays_says_so(study):
     for workers in (2, 4):
         study.add("ddp", workers, workers=workers)
-    assert re.search("nothing beats one worker.*: the fastest, ddp on 2 workers, has 0.50x its speed", study.conclude())
+    assert re.search("nothing beats one worker.*: ddp on 2 workers has 0.50x its speed", study.conclude())
 
 
 def test_an_algorithm_without_the_setting_is_a_rival_and_a_level_line(study):
@@ -164,7 +164,7 @@ def test_a_run_that_blew_up_is_a_cross_without_a_speedup_and_cannot_win(study):
 def test_without_a_run_at_the_target_the_conclusion_is_only_about_throughput(study):
     for period, epoch_s in ((1, 1.0), (4, 0.5)):
         study.add("local", epoch_s, needs=40, typed={"period": period})
-    assert "nothing beats one worker, which alone held the target" in study.conclude()
+    assert "nothing beats one worker, which alone reached the target" in study.conclude()
     assert "has the most throughput, 2.00x that of one worker" in study.conclude()
 
 

@@ -34,8 +34,8 @@ def test_the_conclusion_names_each_winner_and_where_it_wins(grid):
     assert grid.conclude() == (
         "On sim_numa2 at bandwidth=10 GB/s, use gossip on 4 workers: "
         "it is 13.3x as fast as one worker, whose rate is not tuned.\n"
-        "No larger number of workers was tried, and more may be faster still.\n"
-        "ddp wins at bandwidth=1 MB/s, nothing clearly wins at bandwidth=100 MB/s, "
+        "The table has no row of gossip with more workers, which may be faster still.\n"
+        "ddp wins at bandwidth=1 MB/s, ddp and gossip tie at bandwidth=100 MB/s, "
         "and gossip wins at bandwidth=10 GB/s."
     )
 
