@@ -76,7 +76,8 @@ def _find_shared_learning(setup: Setup, progress: Progress) -> Learning:
     if not sweep:
         return _find_learning(setup, progress)
     target = setup.settings.target
-    name = f"target-{key({'target': [identify_problem(setup), target.metric, target.rises]})}.json"
+    problem_id = identify_problem(replace(setup, settings=replace(setup.settings, seed=0)))  # all seeds share it
+    name = f"target-{key({'target': [problem_id, target.metric, target.rises]})}.json"
     file = Path(sweep.directory, name)
     with claim(str(file)):  # a lock, since another job may be searching now
         if file.exists():

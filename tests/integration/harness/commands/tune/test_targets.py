@@ -122,6 +122,7 @@ def test_the_jobs_of_a_sweep_share_one_target_although_a_metric_appends_to_a_fil
     run(folder, "-m", *RUN, *jobs, "+problem.metrics.error={_target_:steep_rows.log_error,_partial_:true}")
     levels = [read_summary(path.parent)["target/value"] for path in folder.glob("out/*/summary.json")]
     assert len(levels) == 4 and len(set(levels)) == 1
+    assert len(list(folder.glob("out/target-*.json"))) == 1  # so the seeds need not begin with the same budget
 
 
 def test_a_new_sweep_in_the_place_of_a_deleted_one_takes_its_own_target(folder):
