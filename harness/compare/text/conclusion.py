@@ -35,7 +35,7 @@ from harness.compare.text.sentences import (
 from harness.compare.text.simulator import describe_order, describe_typical_error, list_true_twins
 from harness.compare.verdict.contests import KINDS, Contest
 from harness.compare.verdict.duels import THROUGHPUT, is_baseline_unranked, judge_lines, judge_speedup
-from harness.compare.verdict.judge import LOST, TIED, WON
+from harness.compare.verdict.judge import LOST, TIED, UNDECIDED, WON
 from harness.compare.verdict.recommendations import Recommendation, find_main_recommendation, list_recommendations
 from harness.terminal.caveats import SPEEDUP, TIME
 from harness.terminal.summary import written
@@ -135,13 +135,15 @@ def _describe_choice(table: Table, recommendation: Recommendation) -> str:
     choice = f"use {_name_with_workers(contest.design, lines)}" + (", the fastest so far" if contest.races else "")
     if verdict is None:
         return f"{choice}: {_describe_results(table, lines)}{marks}"
-    if verdict.wins:
+    if any(map(recommendation.beats_baseline, lines)):
         speedups = _describe_speedups(lines, contest.key)
         return f"{choice}: {'it is' if len(lines) == 1 else 'they are'} {speedups} as fast as {rival}{marks}"
     speedup = _describe_speedups([best], contest.key)
     # A slower cell may still beat its own baseline, if that is slower too. One that stopped early may yet win.
     if contest.races or any(map(recommendation.beats_baseline, contest.finishers)):
         return f"the fastest so far, {leader}, has {speedup} the speed of {rival}{marks}"
+    if verdict.outcome == UNDECIDED and verdict.lead.value > 1:
+        return f"{leader} has {speedup} the speed of {rival}, but these runs do not confirm that it is faster{marks}"
     beats = "beats" if verdict.outcome == LOST else "clearly beats"
     return f"nothing {beats} {rival}: {leader} has {speedup} its speed{marks}"
 
@@ -272,11 +274,17 @@ def _describe_winner(recommendation: Recommendation, names_workers: bool) -> str
         return f"{ONE_WORKER} wins"
     if not recommendation.is_certain or contest.unlike_rivals:
         return "the winner is undecided" if recommendation.lines else "no row has a result"
-    workers = f" on {count_workers(recommendation.lines[0].cell.num_workers)}" if names_workers else ""
-    names = list(dict.fromkeys(_name_method(contest.design, line) for line in [contest.finishers[0], *contest.tied]))
-    if len(names) == 1 or contest.winner:  # the variants of an algorithm may win together
-        return f"{names[0] if len(names) == 1 else contest.winner}{workers} wins"
-    return f"{list_names(names)}{workers} {'tie' if contest.result.outcome == TIED else 'lead'}"
+    workers: dict[str, int] = {}  # by unbeaten method, the recommended number, or else that of its best cell
+    for line in [*recommendation.lines, contest.finishers[0], *contest.tied]:
+        workers.setdefault(_name_method(contest.design, line), line.cell.num_workers)
+    names = list(workers)
+    if names_workers or len(set(workers.values())) > 1:
+        names = [f"{name} on {count_workers(count)}" for name, count in workers.items()]
+    if len(names) == 1:
+        return f"{names[0]} wins"
+    if contest.winner:  # the variants of an algorithm may win together
+        return f"{contest.winner} wins"
+    return f"{list_names(names)} {'tie' if contest.result.outcome == TIED else 'lead'}"
 
 
 def _name_method(design: Design, line: Line) -> str:

@@ -22,20 +22,21 @@ class Recommendation:
     contest: Contest
 
     @cached_property
-    def front(self) -> list[Line]:
-        """The leader and the cells that it does not beat. If some of them beat one worker, only those are left."""
-        front = list(filter(None, [self.contest.leader, *self.contest.tied]))
-        return [line for line in front if self.beats_baseline(line)] or front
-
-    @cached_property
     def lines(self) -> list[Line]:
-        """The cells to use, the fastest first; [] if no cell has a result."""
-        if not self.front or not self.varies_workers:
-            return self.front
-        first, *others = self.front
-        tied = [line for line in others if self.contest.judge_against(line).outcome == TIED]
-        fewest = min(line.cell.num_workers for line in [first, *tied])
-        return [line for line in self.front if line.cell.num_workers == fewest]
+        """The cells to use, the fastest first; [] if no cell has a result.
+
+        They are those that the leader does not beat, up to the slowest one that beats one worker, if any does.
+        """
+        front = list(filter(None, [self.contest.leader, *self.contest.tied]))
+        confirmed = [line for line in front if self.beats_baseline(line)] or front
+        if front and self.varies_workers:
+            first, *others = confirmed
+            tied = [line for line in others if self.contest.judge_against(line).outcome == TIED]
+            fewest = min(line.cell.num_workers for line in [first, *tied])
+            front = [line for line in front if line.cell.num_workers == fewest]
+        while front and id(front[-1]) not in map(id, confirmed):
+            front.pop()
+        return front
 
     @property
     def varies_workers(self) -> bool:
@@ -51,7 +52,7 @@ class Recommendation:
         best = self.lines[0]
         if self.contest.key == TARGET and is_baseline_unranked(best):
             return False
-        return self.beats_baseline(best) or judge_speedup(best, self.contest.key) is None
+        return any(map(self.beats_baseline, self.lines)) or judge_speedup(best, self.contest.key) is None
 
     def beats_baseline(self, line: Line) -> bool:
         """Return whether a cell of the contest wins against sequential training."""

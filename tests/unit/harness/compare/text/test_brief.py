@@ -131,6 +131,14 @@ def test_more_workers_that_miss_the_target_with_enough_samples_lack_efficiency(t
     assert study.conclude().endswith("More workers miss the target, since each sample teaches less.")
 
 
+def test_a_noisy_leader_is_named_beside_a_slower_method_that_clearly_beats_one_worker(tmp_path):
+    study = Study(tmp_path)
+    for seed, epoch_s in enumerate((0.3, 0.9, 0.45)):
+        study.add("noisy", epoch_s, seed=seed)
+        study.add("steady", 0.55, seed=seed)
+    assert "use noisy or steady on 4 workers" in study.conclude()
+
+
 def test_of_two_numbers_of_workers_that_tie_the_smaller_is_recommended(tmp_path):
     study = Study(tmp_path)
     for workers, epoch_s in ((2, 0.5), (4, 0.25), (8, 0.249)):
@@ -153,6 +161,14 @@ def test_the_best_number_of_workers_is_named_where_it_changes_with_the_network(t
         study.add("ddp", epoch_s, workers=workers, bandwidth=bandwidth)
     expected = "ddp on 2 workers wins at bandwidth=1 MB/s, and ddp on 8 workers wins at bandwidth=1 GB/s."
     assert study.conclude().endswith(expected)
+
+
+def test_methods_that_tie_with_different_workers_are_named_with_their_own(tmp_path):
+    study = Study(tmp_path)
+    for bandwidth, slowness in ((1e6, 3), (1e9, 1)):
+        for name, workers, epoch_s in (("ddp", 4, 0.2), ("gossip", 4, 0.5), ("gossip", 8, 0.2 * slowness)):
+            study.add(name, epoch_s, workers=workers, bandwidth=bandwidth)
+    assert study.conclude().endswith("ddp on 4 workers and gossip on 8 workers tie at bandwidth=1 GB/s.")
 
 
 def test_more_workers_of_another_algorithm_say_nothing_about_the_winner(tmp_path):

@@ -82,7 +82,7 @@ def test_one_seed_does_not_decide_what_the_noise_decides(tmp_path, noise, outcom
     [
         ((2.0, 2.0, 2.0), "nothing beats one worker"),
         ((0.99, 1.0, 1.01), "nothing clearly beats one worker"),
-        ((0.7, 1.3, 0.9), "nothing clearly beats one worker"),
+        ((0.7, 1.3, 0.9), "these runs do not confirm that it is faster"),
     ],
 )
 def test_the_optimum_of_a_sweep_meets_the_baseline_too(tmp_path, epochs_s, sentence):
