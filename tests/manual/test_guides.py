@@ -285,7 +285,7 @@ def test_the_commands_for_fine_tuning_end_with_a_winner_and_the_time_of_an_epoch
         outcome = command(*arguments(line, tmp_path), *tiny, faster, runs_dir=tmp_path / "trained")
         assert outcome.returncode == 0, outcome.stderr
         assert "time until train/loss <=" in outcome.stdout
-        assert "conclusion: On sim_gpu_ethernet" in outcome.stdout
+        assert "conclusion  On sim_gpu_ethernet" in outcome.stdout
     outcome = command(*arguments(prediction, tmp_path), *tiny, runs_dir=tmp_path / "predicted")
     assert outcome.returncode == 0, outcome.stderr
     assert re.search(r"virtual m?s an epoch", outcome.stdout)

@@ -47,7 +47,7 @@ def test_a_sweep_of_split_models_finishes_on_both_clocks(tmp_path):
 @pytest.mark.slow
 def test_a_tuning_finishes(tmp_path):
     settings = [*SMALL, "algorithm=fsdp", "hardware=sim_ethernet", "target.loss=2", "--jobs=2", "--seeds=1"]
-    assert "report: " in run_beside_device(tmp_path, "-m", "harness.commands.tune", *settings)
+    assert "report.html" in run_beside_device(tmp_path, "-m", "harness.commands.tune", *settings)
 
 
 @pytest.mark.slow
