@@ -125,8 +125,8 @@ def test_own_algorithm_ties_with_the_built_in_one_if_it_skips_autograd_and_else_
     summaries = [json.loads(path.read_text()) for path in sorted(tmp_path.glob("runs/sweeps/*/*/summary.json"))]
     assert [summary["run/skips_autograd"] for summary in summaries] == [True, True, False]
     assert summaries[1]["train/loss"] == pytest.approx(summaries[0]["train/loss"], rel=1e-6)  # float32
-    assert re.search(r"(local_sgd and direct|direct and local_sgd) tie as the fastest", outcome.stdout)
-    assert "autograd: in the row of my_local_sgd, each step pays for autograd" in outcome.stdout
+    assert re.search(r"(local_sgd and direct|direct and local_sgd) on 2 workers have the most", outcome.stdout)
+    assert "In the row of my_local_sgd, each step pays for autograd" in outcome.stdout
 
 
 @pytest.mark.slow
