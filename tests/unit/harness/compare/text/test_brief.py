@@ -11,6 +11,7 @@ from harness.commands.sweeps.saved import SavedJob, save_sweep
 from harness.records.record import Record
 from harness.target import Target
 from harness.terminal.caveats import Caveat, store_caveats_
+from harness.terminal.commands import typed
 from harness.terminal.speedup import FAIR
 
 EPOCHS = {"hogwild": 2.1, "parameter_server": 2.2, "gossip": 2.25, "all_reduce": 3, "federated": 4, "fsdp": 6}
@@ -108,7 +109,7 @@ def test_both_clocks_get_the_choice_the_error_and_one_command(tmp_path, monkeypa
         "all_reduce and federated take 1.4x to 1.9x as long as the fastest, and fsdp and pipeline lose to one worker. "
         "The simulator gives the same order. The simulated speedups are off by 20% in the median. "
         "doubt One seed cannot separate hogwild from parameter_server and gossip. Run about 5 seeds in all: "
-        "next twinclock run -m "
+        f"next {typed('run')} -m "
     ) in " ".join(text.split())
     assert "only_like=[0,1,2,7,8,9]" in text
     assert re.search(r"^1 hogwild .* 1.05 s +1.90 = 2.00 x 0.95 +1.31 +\+25% +1.52 +-20%", text, re.M), text
@@ -225,4 +226,4 @@ def test_a_winner_that_ends_far_above_the_best_loss_gets_a_harder_target(tmp_pat
         write_trained(tmp_path / name, name, rows, target=none)
     ending = read_ending(tmp_path, capsys)
     assert "use quick on" in ending and "quick ends with a loss of 0.6, and thorough with 0.15." in ending
-    assert re.search("next +twinclock compare .* --target 0.3\n", ending)
+    assert f"next        {typed('compare')} {tmp_path} --target 0.3\n" in ending
