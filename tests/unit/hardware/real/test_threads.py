@@ -214,7 +214,8 @@ def test_an_interrupt_ends_the_run_although_a_worker_is_stuck():
         if WildStuck.looping.is_set():  # before that, the worker could still stop
             os.kill(os.getpid(), signal.SIGINT)
 
-    failure = machine(2).execute(program(WildStuck), interrupt).failure
+    endless = program(WildStuck, budget=10**6, milestones=[10**6])  # worker 0 could finish a short run alone
+    failure = machine(2).execute(endless, interrupt).failure
     assert isinstance(failure, KeyboardInterrupt)
     assert ["worker 1 did not stop" in note for note in failure.__notes__] == [True]
 
