@@ -32,22 +32,17 @@ def test_an_error_is_printed_for_the_first_job_that_has_it(tmp_path, capsys):
 
 
 def test_notes_that_differ_only_in_numbers_are_one_line_that_names_their_jobs(tmp_path):
-    summaries = [
-        {},
-        {"target/advice": "it rose to 22.5"},
-        {"target/advice": "it rose to 1e+08"},
-        {"target/advice": "odd"},
-    ]
+    further = [[], ["the rate of 22.5 is high"], ["the rate of 1e+08 is high"], ["odd"]]
     labels = ["rate=1 seed=0", "rate=9 seed=0", "rate=9 seed=1", "rate=5 seed=0"]
     replaced = [*filter(None, unchecked("algorithm=fedbuff", "algorithm/compression=top_k").suited.values())]
     assert replaced
     notices = ["the data are sorted", "resuming from epoch 2, checkpoint 1", *replaced]
     jobs = [Ended(number, label, str(number), "finished", 0.0, "") for number, label in enumerate(labels)]
-    runs = [Run(tmp_path / str(number), {"notices": notices}, each) for number, each in enumerate(summaries)]
+    runs = [Run(tmp_path / str(number), {"notices": notices + more}, {}) for number, more in enumerate(further)]
     assert [*list_notes(tmp_path, jobs, runs)] == [
         "note for all finished jobs: the data are sorted",
-        "advice for jobs 1, 2 (rate=9), quoted from job 1: it rose to 22.5",
-        "advice for job 3 (rate=5 seed=0): odd",
+        "note for jobs 1, 2 (rate=9), quoted from job 1: the rate of 22.5 is high",
+        "note for job 3 (rate=5 seed=0): odd",
     ]
 
 
@@ -56,7 +51,7 @@ def test_a_sweep_prints_each_warning_and_each_error_once(tmp_path):
     done = command("-m", *swept, "problem=digits_mlp", *SHORT, runs_dir=tmp_path)
     assert done.returncode == 1 and done.stdout.count("algorithm.learning_rate must") == 1
     (warning,) = [line for line in done.stdout.splitlines() if "train/loss rose" in line]
-    assert warning.startswith("warning: in the row of all_reduce"), done.stdout
+    assert warning.startswith("doubt       In the row of all_reduce"), done.stdout
     assert done.stdout.count("blew up, to train/loss") == 2
 
 

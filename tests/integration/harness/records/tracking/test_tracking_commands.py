@@ -104,10 +104,10 @@ def test_runs_in_their_own_folders_share_one_runs_dir_and_have_the_projects_comm
     git(project, "init")
     git(project, "commit", "--allow-empty", "-m", "Begin")
     git(project, "remote", "add", "origin", "https://someone:secret@example.invalid/study.git")
-    done = run(project, *SIMULATED, "-m", "hardware.num_workers=2,4", "hydra.job.chdir=true", WANDB_DIR="far")
+    run(project, *SIMULATED, "-m", "hardware.num_workers=2,4", "hydra.job.chdir=true", WANDB_DIR="far")
     assert [*project.rglob("index.jsonl")] == [project / "runs/index.jsonl"]
     assert [*project.rglob("baselines")] == [project / "runs/baselines"]
-    assert [*project.rglob("wandb")] == [project / "far/wandb"] and "far/wandb/dashboard" in done.stdout
+    assert [*project.rglob("wandb")] == [project / "far/wandb"] and any(project.glob("far/wandb/dashboard-*.json"))
     jobs = [Record(each.parent) for each in project.glob("runs/sweeps/*/*/manifest.json")]
     assert len(jobs) == 2 and len({each.summary()["speedup/baseline_id"] for each in jobs}) == 1
     log = (jobs[0].directory / "log.txt").read_text()
