@@ -31,6 +31,7 @@ FAMILIES = {  # an algorithm that is not named here has the family of the one th
     "Whole trainings": "hyperparameter_search ensemble",
     "No training": "primitives",
 }
+UNLISTED = {"experiment/tutorial"}  # an earlier name of another option, which still works
 
 
 def update_text(page: Path) -> str:
@@ -69,7 +70,8 @@ def _tabulate_groups(page: str) -> str:
     text = ""
     for group in GROUPS:
         if find_overview(group).startswith(f"{page}#"):
-            text += _tabulate_options(f"### {group}", group, list_files(group))
+            names = [name for name in list_files(group) if f"{group}/{name}" not in UNLISTED]
+            text += _tabulate_options(f"### {group}", group, names)
     return text
 
 

@@ -82,6 +82,7 @@ def test_every_option_has_one_row_in_the_catalogues(site_module):
     for page in site_module("catalogues").PAGES:
         listed += re.findall(r"^\| \[`\w+`\]\(\.\./\.\./(\S+)\) \| \S", page.read_text(), re.M)
     files = [path for group in GROUPS for path in ROOT.glob(f"conf/{group}/*.yaml")]
+    listed += [f"conf/{option}.yaml" for option in site_module("catalogues").UNLISTED]
     assert sorted(ROOT / name for name in listed) == sorted(files)
 
 

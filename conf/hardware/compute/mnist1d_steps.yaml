@@ -1,4 +1,4 @@
-# The step times of cascade_lake_core on problem=mnist1d, whatever the problem; they take half as long to simulate
+# Fixed step times that match cascade_lake_core on problem=mnist1d, and halve your wait for a simulation
 defaults:
   - fixed
   - _self_
