@@ -5,7 +5,7 @@ import json
 import pytest
 from commands import python
 
-from experiments.benchmarks import algorithms, timelines
+from experiments.benchmarks import algorithms, taken_targets, timelines
 from harness.environment.system import allowed_cpus
 
 pytestmark = pytest.mark.linux("pinned workers")
@@ -52,6 +52,16 @@ def test_ranks_counts_the_calls_of_workers_and_of_their_server(tmp_path):
     assert done.returncode == 0, done.stderr
     figures = json.loads(done.stdout)["synchronous_server"]["2"]
     assert all(figures[role]["calls"] > figures[role]["system_calls"] > 0 for role in ("worker", "server"))
+
+
+@pytest.mark.slow
+def test_taken_targets_tunes_a_trap_at_a_harder_target_too(monkeypatch):
+    monkeypatch.setattr(taken_targets, "COMMON", taken_targets.COMMON.replace(",local_sgd,parameter_server", ""))
+    monkeypatch.setattr(taken_targets, "OTHER_FRACTIONS", {"harder": 0.95})
+    figures = taken_targets.measure_trap("flat_and_noisy")
+    taken, harder = (float(figures[label]["target"].split()[-1]) for label in ("taken", "harder"))
+    assert figures["initial"] > taken > harder > figures["reached"]
+    assert figures["taken"]["speedups"].keys() == {"all_reduce"}
 
 
 @pytest.mark.slow
