@@ -10,6 +10,7 @@ from harness.compare.ranking.baselines import against
 from harness.compare.ranking.best_baseline import Baseline
 from harness.compare.ranking.lines import SPEEDUPS
 from harness.compare.ranking.rows import Table, rank_against
+from harness.compare.reading.roles import assign_roles
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import read_run, with_readable_rows
 from harness.compare.reading.settings import WORKERS
@@ -24,7 +25,7 @@ def rank_winners(contests: Sequence[Contest]) -> Table | None:
             runs += _compare_runs(row, contest.baseline)
     sequential = (_read_runs(contest.baseline) for contest in contests if contest.baseline)
     baselines = [Baseline(Cell(repeats), tried=1, is_tuned=True) for repeats in sequential if repeats]
-    return rank_against(runs, baselines) if runs else None
+    return rank_against(assign_roles(runs), baselines) if runs else None
 
 
 def draw_panels(table: Table | None) -> dict[str, Captioned]:
@@ -35,7 +36,7 @@ def draw_panels(table: Table | None) -> dict[str, Captioned]:
 
 
 def _read_runs(row: Measured) -> list[Run]:
-    """Read a row's runs, relabelled as jobs of one sweep over the workers and the settings that the user has varied.
+    """Read a row's runs, relabelled as jobs of one sweep over seeds, workers and the settings that the user has varied.
 
     The labels omit the tuned settings, which differ between numbers of workers and would split a figure's line.
     """
@@ -44,8 +45,11 @@ def _read_runs(row: Measured) -> list[Run]:
     settings = [word.partition("=") for word in _list_varied(row)]  # such as ("algorithm.period", "=", "8")
     label = ",".join(f"{key.rpartition('.')[2]}={value}" for key, _, value in settings)  # such as "period=8"
     swept_values = {key.lstrip("+"): value for key, _, value in settings} | {WORKERS: row.num_workers}
-    manifests = [{**run.manifest, "group": "tuning", "varied": swept_values, "name": run.id} for run in runs]
-    return [run.changed(manifest=new, varied={"algorithm": label}) for run, new in zip(runs, manifests, strict=True)]
+    relabelled = []
+    for run in runs:
+        manifest = {**run.manifest, "group": "tuning", "varied": swept_values | {"seed": run.seed}, "name": run.id}
+        relabelled.append(run.changed(manifest=manifest, varied={"algorithm": label}))
+    return relabelled
 
 
 def _list_varied(row: Measured) -> list[str]:

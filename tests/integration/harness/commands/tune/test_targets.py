@@ -16,8 +16,8 @@ import twinclock
 MODULE = """
 import torch
 
-def rows():
-    generator = torch.Generator().manual_seed(0)
+def rows(part=0):
+    generator = torch.Generator().manual_seed(part)
     inputs = torch.randn(512, 4, generator=generator)
     targets = 10 * inputs.sum(1, keepdim=True) + torch.randn(512, 1, generator=generator)
     return torch.utils.data.TensorDataset(inputs, targets)
@@ -39,6 +39,7 @@ minibatch_learning_rate: 0.001
 MACHINE = ("hardware=sim_ethernet", "hardware/compute=fixed", "tracking=files")
 STUDY = ("--config-dir=study", "problem=steep", *MACHINE)
 RUN = (*STUDY, "algorithm=all_reduce", "hardware.num_workers=2", "baseline=tuned")
+DATA_OF_SEED = "+problem.dataset.part=${seed}"
 # The initial loss is about 400. The noise of labels and batches keeps the loss between 1 and 1.6 after a few steps.
 LEVEL = pytest.approx(2.25, abs=0.55)  # the rule gives 400 ** 0.1 * loss ** 0.9
 
@@ -123,6 +124,20 @@ def test_the_jobs_of_a_sweep_share_one_target_although_a_metric_appends_to_a_fil
     levels = [read_summary(path.parent)["target/value"] for path in folder.glob("out/*/summary.json")]
     assert len(levels) == 4 and len(set(levels)) == 1
     assert len(list(folder.glob("out/target-*.json"))) == 1  # so the seeds need not begin with the same budget
+
+
+def test_the_jobs_of_a_sweep_share_one_target_and_one_row_although_their_data_follow_the_seed(folder):
+    printed = run(folder, "-m", *RUN, DATA_OF_SEED, "budget.epochs=2", "seed=1,2", "hydra.sweep.dir=out")
+    levels = [read_summary(path.parent)["target/value"] for path in folder.glob("out/*/summary.json")]
+    assert len(levels) == 2 and len(set(levels)) == 1
+    assert len(re.findall(r"^\d all_reduce ", printed, re.M)) == 1
+
+
+def test_a_tuning_averages_its_seeds_although_their_data_follow_the_seed(folder):
+    settings = "algorithm=all_reduce", "hardware.num_workers=2", DATA_OF_SEED, "target.loss=5"
+    printed, (entry,) = tune(folder, *STUDY, *settings, "--seeds=3")
+    (row,) = re.findall(r"^\d all_reduce .*", printed, re.M)
+    assert f" {entry['speedup']:.2f} = " in row
 
 
 def test_a_new_sweep_in_the_place_of_a_deleted_one_takes_its_own_target(folder):
