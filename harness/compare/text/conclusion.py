@@ -277,13 +277,14 @@ def _describe_winner(recommendation: Recommendation, names_workers: bool) -> str
     workers: dict[str, int] = {}  # by unbeaten method, the recommended number, or else that of its best cell
     for line in [*recommendation.lines, contest.finishers[0], *contest.tied]:
         workers.setdefault(_name_method(contest.design, line), line.cell.num_workers)
+    counts = set(workers.values())
+    if contest.winner and len(workers) > 1 and len(counts) == 1:  # the variants of an algorithm win together
+        workers = {contest.winner: min(counts)}
     names = list(workers)
-    if names_workers or len(set(workers.values())) > 1:
+    if names_workers or len(counts) > 1:
         names = [f"{name} on {count_workers(count)}" for name, count in workers.items()]
     if len(names) == 1:
         return f"{names[0]} wins"
-    if contest.winner:  # the variants of an algorithm may win together
-        return f"{contest.winner} wins"
     return f"{list_names(names)} {'tie' if contest.result.outcome == TIED else 'lead'}"
 
 

@@ -11,7 +11,7 @@ from harness.compare.ranking.lines import TARGET, Line
 from harness.compare.ranking.rows import Table
 from harness.compare.reading.settings import WORKERS
 from harness.compare.verdict.contests import Contest, hold_contests
-from harness.compare.verdict.duels import collect_times, is_baseline_unranked, judge_speedup
+from harness.compare.verdict.duels import collect_times, is_baseline_unranked, judge_lines, judge_speedup
 from harness.compare.verdict.judge import TIED
 
 
@@ -25,17 +25,21 @@ class Recommendation:
     def lines(self) -> list[Line]:
         """The cells to use, the fastest first; [] if no cell has a result.
 
-        They are those that the leader does not beat, up to the slowest one that beats one worker, if any does.
+        They are those that no faster one beats, up to the slowest one that beats one worker, if any does.
         """
-        front = list(filter(None, [self.contest.leader, *self.contest.tied]))
-        confirmed = [line for line in front if self.beats_baseline(line)] or front
-        if front and self.varies_workers:
-            first, *others = confirmed
-            tied = [line for line in others if self.contest.judge_against(line).outcome == TIED]
-            fewest = min(line.cell.num_workers for line in [first, *tied])
-            front = [line for line in front if line.cell.num_workers == fewest]
-        while front and id(front[-1]) not in map(id, confirmed):
-            front.pop()
+        if self.contest.leader is None:
+            return []
+        candidates = [self.contest.leader, *self.contest.tied]
+        if self.varies_workers:
+            fewest = self._find_fewest_workers(self.contest.leader)
+            candidates = [line for line in candidates if line.cell.num_workers == fewest]
+        front: list[Line] = []
+        for line in candidates:
+            if not any(judge_lines(faster, line, self.contest.key).wins for faster in front):
+                front.append(line)
+        if any(map(self.beats_baseline, front)):
+            while not self.beats_baseline(front[-1]):
+                front.pop()
         return front
 
     @property
@@ -58,6 +62,13 @@ class Recommendation:
         """Return whether a cell of the contest wins against sequential training."""
         verdict = judge_speedup(line, self.contest.key)
         return verdict is not None and verdict.wins
+
+    def _find_fewest_workers(self, leader: Line) -> int:
+        """Return the fewest workers among the leader and the cells that tie with it, and beat one worker if it does."""
+        equals = [line for line in self.contest.tied if self.contest.judge_against(line).outcome == TIED]
+        if self.beats_baseline(leader):
+            equals = list(filter(self.beats_baseline, equals))
+        return min(line.cell.num_workers for line in [leader, *equals])
 
 
 @lru_cache(4)  # the conclusion and the doubts of a table both ask for them

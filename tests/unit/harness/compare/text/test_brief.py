@@ -140,6 +140,43 @@ def test_a_noisy_leader_is_named_beside_a_slower_method_that_clearly_beats_one_w
     assert "use noisy or steady on 4 workers" in study.conclude()
 
 
+@pytest.mark.parametrize(("leading", "steady"), [(4, 8), (8, 4)])
+def test_a_noisy_leader_is_named_beside_another_number_of_workers_that_clearly_beats_one(tmp_path, leading, steady):
+    study = Study(tmp_path)
+    for seed, epoch_s in enumerate((0.2, 0.9, 0.3)):
+        study.add("ddp", epoch_s, workers=leading, seed=seed)
+        study.add("ddp", 0.55, workers=steady, seed=seed)
+    assert f"the fastest so far, ddp on {leading} workers, has 2.6x" in study.conclude()
+
+
+def test_a_method_that_loses_to_a_recommended_one_is_not_recommended(tmp_path):
+    study = Study(tmp_path)
+    for seed, epoch_s in enumerate((0.2, 1.5, 0.3)):
+        study.add("noisy", epoch_s, seed=seed)
+        study.add("steady", 0.55, seed=seed)
+        study.add("slow", 0.9, seed=seed)
+    assert "use noisy or steady on 4 workers" in study.conclude()
+
+
+def test_variants_that_win_together_are_named_with_their_workers(tmp_path):
+    study = Study(tmp_path)
+    for bandwidth, workers, epoch_s in ((1e6, 2, 0.4), (1e6, 8, 0.8), (1e9, 2, 0.4), (1e9, 8, 0.2)):
+        study.add("ddp", 0.9, workers=workers, bandwidth=bandwidth)
+        for period in (4, 8):
+            study.add("local", epoch_s, workers=workers, bandwidth=bandwidth, typed={"period": period})
+    expected = "local on 2 workers wins at bandwidth=1 MB/s, and local on 8 workers wins at bandwidth=1 GB/s."
+    assert study.conclude().endswith(expected)
+
+
+def test_a_long_name_stays_whole_in_a_file(tmp_path, capsys):
+    study = Study(tmp_path)
+    name = "_".join(["very_long_name"] * 6)
+    study.add(name, 0.5)
+    study.add("ddp", 0.9)
+    print_ending(tmp_path)
+    assert f"\n1 {name} " in capsys.readouterr().out
+
+
 def test_of_two_numbers_of_workers_that_tie_the_smaller_is_recommended(tmp_path):
     study = Study(tmp_path)
     for workers, epoch_s in ((2, 0.5), (4, 0.25), (8, 0.249)):
