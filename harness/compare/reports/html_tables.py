@@ -14,7 +14,7 @@ from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS
 SIZES = TIME_UNITS | BYTE_UNITS | {f"{unit}/s": size for unit, size in BYTE_UNITS.items()}
 QUANTITY = re.compile(rf"([\d,.]+) (virtual )?({'|'.join(SIZES)})( in all)?")  # such as "1.5 virtual ms"
 CLOCK_UNIT = " "  # the heading of a comparison's column with the unit of the time on its left, such as "virtual ms"
-IN_CLOCK_UNIT = ("95%\ninterval", "time per\nepoch")  # these columns have that unit too
+INTERVAL = "95%\ninterval"  # this column has that unit too
 
 
 @dataclass(frozen=True)
@@ -75,7 +75,7 @@ def _lift_clock_unit(columns: list[_PageColumn]) -> list[_PageColumn]:
     unit = " or\n".join(sorted(set(columns[place].texts) - {""}, key=len))  # such as "ms or virtual ms"
     lifted = []
     for column in columns:
-        if column.heading in (headings[place - 1], *IN_CLOCK_UNIT):
+        if column.heading in (headings[place - 1], INTERVAL):
             lifted.append(replace(column, heading=f"{column.heading}\n({unit})"))
         elif column.heading != CLOCK_UNIT:
             lifted.append(column)
@@ -86,7 +86,8 @@ def _lift_unit(column: _PageColumn) -> _PageColumn:
     """Return a column of times, sizes or bandwidths in the smallest of its units, which then stands in the heading."""
     matches = {text: QUANTITY.fullmatch(text) for text in column.texts if text}
     quantities = {text: match.groups("") for text, match in matches.items() if match}
-    if not quantities or len(quantities) < len(matches):
+    clocks = {virtual for _, virtual, _, _ in quantities.values()}
+    if len(clocks) != 1 or len(quantities) < len(matches):  # real and virtual times cannot share a heading
         return column
     _, virtual, smallest, _ = min(quantities.values(), key=lambda parts: SIZES[parts[2]])
     numbers = {"": ""}

@@ -15,7 +15,7 @@ from harness.compare.text.caveats import list_notes
 from harness.compare.text.conclusion import list_sentences, make_sentence
 from harness.compare.text.doubts import Doubt
 from harness.compare.text.simulator import list_true_twins
-from harness.compare.text.table import drop_spare_columns, parts, print_heading, show_labelled, title
+from harness.compare.text.table import drop_spare_columns, measure_width, parts, print_heading, show_labelled, title
 
 FEW_TWINS = 4  # a ranking with more pairs of twins has one line for each pair
 WIDTH = 120  # the width in characters, if the output is not a terminal
@@ -33,6 +33,8 @@ def show_ranking(table: Table, console: Console, notes: Sequence[tuple[str, str]
     print_heading(console, f"ranking of {title(table)}")
     show_labelled([*notes, *list_notes(table)], console)
     drop_spare_columns(grid, console)
+    if not console.is_terminal:  # a file has room for long names
+        console.width = max(WIDTH, measure_width(grid))
     console.print(grid)
     console.width = original_width
 

@@ -36,6 +36,7 @@ HEADERS = {"compute": "comp\n%", "comm": "comm\n%", "idle": "idle\n%", "data": "
 LOSS = "loss at\nthe end"  # the header of the column for runs that missed their target
 FINAL_LOSS = "final\nloss"  # the same for runs without a target; unlike `LOSS`, a narrow terminal does not drop it
 EPOCH_TIME = "time per\nepoch"  # a second time, for runs that had no target and are ranked by one that the table chose
+TAKEN_AT = "speedup is\ntaken at"  # the value at which a speedup is taken, if that is not the target
 BATCH = "global\nbatch"
 PRODUCT = "speedup =\nthroughput x stat."
 REMARKS = "  "  # the column for marks such as "missed" or "disturbed"
@@ -157,6 +158,7 @@ def _format_line(
     if line.had_no_target and metric != target.LOSS and line.cell.values(metric):
         final_value = fmean(line.cell.values(metric))
     time = _format_time(line, unit)
+    epoch_time = _format_epoch_time(line, unit)
     clock_unit = f"virtual {unit}" if line.cell.clock == "virtual" else unit
     algorithm = row.name if line.cell is row.first_cell else row.alias  # a twin is named only if its name differs
     return {
@@ -173,13 +175,13 @@ def _format_line(
         REMARKS: _format_remarks(line, is_undecided),
         metric_header: _format_number(final_value),
         FINAL_LOSS: "" if line.final_loss is None else f"{line.final_loss:.4g}",
-        EPOCH_TIME: _format_epoch_time(line, unit),
+        EPOCH_TIME: f"{epoch_time} {clock_unit}" if epoch_time else "",
         "error": _format_error(row, line),
         ANOTHER.replace(" ", "\n"): _format_difference(row, line),
         "sim.\nrank": simulated_rank,
         PRODUCT: _format_speedup(line),
         **_format_speedup_error(row, line, table.checked_speedup),
-        "speedup is\ntaken at": _format_number(line.common_value),  # if that is not the target
+        TAKEN_AT: _format_number(line.common_value),
         **_format_shares(line),
         sent_header: _format_sent(line),
         "memory": _format_bytes(line.quantity("memory")),

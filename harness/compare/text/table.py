@@ -22,7 +22,7 @@ from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped
 from harness.compare.text.answer import headlines
 from harness.compare.text.caveats import caveats
-from harness.compare.text.columns import EPOCH_TIME, HEADERS, LOSS, SPEEDUP_ERRORS, lay_out_ranking
+from harness.compare.text.columns import EPOCH_TIME, HEADERS, LOSS, SPEEDUP_ERRORS, TAKEN_AT, lay_out_ranking
 from harness.compare.text.deciding import list_urgent_races
 from harness.compare.text.error_tables import KEYS, LINE_LABEL, lay_out_causes, lay_out_errors
 from harness.compare.text.partners import alone, versions
@@ -41,6 +41,7 @@ SPARE = {  # columns to leave out on a narrow terminal, before names are wrapped
     "losses": (LOSS,),
     "times per epoch": (EPOCH_TIME,),
     "errors of speedups": tuple(SPEEDUP_ERRORS.values()),
+    "values at which speedups are taken": (TAKEN_AT,),
 }
 WINNERS = "the winner under each condition, and its lead over the next"
 
@@ -183,7 +184,7 @@ def drop_spare_columns(grid: Grid, console: Console) -> list[str]:
     left_out = []
     for name, headers in SPARE.items():
         remaining = [column for column in grid.columns if column.header not in headers]
-        if len(remaining) < len(grid.columns) and _measure_width(grid) > console.width:
+        if len(remaining) < len(grid.columns) and measure_width(grid) > console.width:
             grid.columns = remaining
             left_out.append(name)
     for index, column in enumerate(grid.columns):
@@ -198,7 +199,7 @@ def _split_errors(grid: Grid, width: int) -> list[Grid]:
     keys = [column for column in grid.columns if column.header in KEYS]
     pieces: list[list[Column]] = []
     for column in grid.columns[len(keys) :]:
-        if pieces and _measure_width(_select_columns(grid, [*pieces[-1], column])) <= width:
+        if pieces and measure_width(_select_columns(grid, [*pieces[-1], column])) <= width:
             pieces[-1].append(column)
         else:
             pieces.append([*keys, column])
@@ -211,7 +212,7 @@ def _select_columns(grid: Grid, columns: Sequence[Column]) -> Grid:
     return selection
 
 
-def _measure_width(grid: Grid) -> int:
+def measure_width(grid: Grid) -> int:
     """Return the characters that a grid needs without wrapping. Rich takes seconds to measure hundreds of rows."""
     width = 0
     for column in grid.columns:

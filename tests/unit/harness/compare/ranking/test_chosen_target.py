@@ -71,6 +71,14 @@ def test_a_faster_epoch_that_learns_less_does_not_win_in_any_output(tmp_path, ca
         assert json.loads(path.read_text()).keys().isdisjoint(["target/value", "speedup/time_to_target"])
 
 
+@pytest.mark.parametrize(("kind", "unit"), [("simulated", "virtual s"), ("real", "s")])
+def test_the_time_per_epoch_has_its_unit_in_the_ending_and_in_the_report(tmp_path, capsys, kind, unit):
+    add(tmp_path, "ddp", 1.25, 2.5, kind=kind)
+    conclude(tmp_path)
+    assert f" 1.25 {unit}\n" in capsys.readouterr().out
+    assert f"time per\nepoch\n({unit})" in (tmp_path / "report.html").read_text()
+
+
 @pytest.mark.parametrize(
     ("needs", "level", "whose"),
     [
