@@ -54,7 +54,7 @@ def run_config(
             setup, notes = check_setup(setup)  # 2. check
 
         setup = add_own_steps(setup, progress)
-        setup = take_target(setup, config, progress, folder.resumes)
+        setup = take_target(setup, progress, folder.resumes)
         setup, info, notes = folder.accept(setup, [*notes, *list_target_notes(setup)])
 
         with open_recording(setup, info, notes, folder.resumes, screen) as recording:

@@ -89,7 +89,7 @@ def train_baselines(config: DictConfig) -> None:
             setup, _ = check_setup(build_setup(config))
         if setup.settings.baseline == "fresh":  # no baseline outlasts its sweep, and the sweep trains it once
             setup = replace(setup, settings=replace(setup.settings, baseline="auto"))
-        setup = take_target(setup, config, Progress(Terminal()))
+        setup = take_target(setup, Progress(Terminal()))
         references = find_baselines(setup, Progress(Terminal()), None).find_for_other_job(outcome)
         content = {"command_id": setup.invocation.sweep.command_id, "problem_id": identify_problem(setup)}
         write_baselines(record.directory / FILE, content | {"runs": references.by_role})

@@ -4,7 +4,7 @@ The sequential run that the target comes from is stored in the index, so that ru
 numbers of workers take the same one. A run with checkpoints also keeps its target in its manifest, for a resume.
 
 A sweep keeps its first job's target in its folder. So all its jobs land in one table, even if their optimizers or
-budgets differ, if their data follow the seed, or if their code writes files.
+budgets differ, or if their code writes files.
 """
 
 import json
@@ -12,11 +12,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from omegaconf import DictConfig, OmegaConf
-
 from harness.budget import USUAL_EPOCHS, Budget
 from harness.environment.claims import claim
-from harness.records.canonical import digest, to_json
+from harness.records.canonical import to_json
 from harness.records.index import RunIndex, key
 from harness.records.record import Record
 from harness.runner.baselines.setups import make_matching_baseline
@@ -31,10 +29,8 @@ from harness.tuning.learning_rate import SEEDS
 from harness.tuning.level import Learning, find_best_learning, name_level
 from harness.tuning.trials import RATE
 
-PROBLEM_GROUPS = ("problem", "data", "weights", "timed_as")  # the settings that say which problem a run trains on
 
-
-def take_target(setup: Setup, config: DictConfig, progress: Progress, resumes: bool = False) -> Setup:
+def take_target(setup: Setup, progress: Progress, resumes: bool = False) -> Setup:
     """Return a checked setup with the target that it took before a resume, or that its tuned baseline needs.
 
     Raises:
@@ -49,7 +45,7 @@ def take_target(setup: Setup, config: DictConfig, progress: Progress, resumes: b
             return set_target(setup, Learning(**stored["learning"]))
     if setup.settings.baseline != "tuned" or why_not_tunable(setup) or why_no_room(make_matching_baseline(setup)):
         return setup
-    return set_target(setup, _find_shared_learning(setup, config, progress))
+    return set_target(setup, _find_shared_learning(setup, progress))
 
 
 def set_target(setup: Setup, learning: Learning) -> Setup:
@@ -74,13 +70,13 @@ def count_budget_epochs(setup: Setup) -> float:
     return setup.epochs if setup.settings.budget.limits_samples else USUAL_EPOCHS
 
 
-def _find_shared_learning(setup: Setup, config: DictConfig, progress: Progress) -> Learning:
+def _find_shared_learning(setup: Setup, progress: Progress) -> Learning:
     """Return the sequential run from which the jobs of a sweep take their target, or that of a single run."""
     sweep = setup.invocation.sweep
     if not sweep:
         return _find_learning(setup, progress)
     target = setup.settings.target
-    problem_id = _identify_problem_of_all_seeds(setup, config)
+    problem_id = identify_problem(replace(setup, settings=replace(setup.settings, seed=0)))  # all seeds share it
     name = f"target-{key({'target': [problem_id, target.metric, target.rises]})}.json"
     file = Path(sweep.directory, name)
     with claim(str(file)):  # a lock, since another job may be searching now
@@ -89,14 +85,6 @@ def _find_shared_learning(setup: Setup, config: DictConfig, progress: Progress) 
         learning = _find_learning(setup, progress)
         Record(file.parent).attach(name, lambda aside: aside.write_text(to_json(vars(learning)), encoding="utf-8"))
         return learning
-
-
-def _identify_problem_of_all_seeds(setup: Setup, config: DictConfig) -> str:
-    """Return a key that a problem has with every seed, even if its data follow the seed, as in `part: ${seed}`."""
-    written = OmegaConf.to_container(OmegaConf.masked_copy(config, PROBLEM_GROUPS))  # with its references unresolved
-    if "${seed}" in str(written):
-        return digest(written)
-    return identify_problem(replace(setup, settings=replace(setup.settings, seed=0)))
 
 
 def _find_learning(setup: Setup, progress: Progress) -> Learning:

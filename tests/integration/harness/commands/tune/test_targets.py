@@ -126,13 +126,6 @@ def test_the_jobs_of_a_sweep_share_one_target_although_a_metric_appends_to_a_fil
     assert len(list(folder.glob("out/target-*.json"))) == 1  # so the seeds need not begin with the same budget
 
 
-def test_the_jobs_of_a_sweep_share_one_target_and_one_row_although_their_data_follow_the_seed(folder):
-    printed = run(folder, "-m", *RUN, DATA_OF_SEED, "budget.epochs=2", "seed=1,2", "hydra.sweep.dir=out")
-    levels = [read_summary(path.parent)["target/value"] for path in folder.glob("out/*/summary.json")]
-    assert len(levels) == 2 and len(set(levels)) == 1
-    assert len(re.findall(r"^\d all_reduce ", printed, re.M)) == 1
-
-
 def test_a_tuning_averages_its_seeds_although_their_data_follow_the_seed(folder):
     settings = "algorithm=all_reduce", "hardware.num_workers=2", DATA_OF_SEED, "target.loss=5"
     printed, (entry,) = tune(folder, *STUDY, *settings, "--seeds=3")
