@@ -25,7 +25,7 @@ def rank_winners(contests: Sequence[Contest]) -> Table | None:
             runs += _compare_runs(row, contest.baseline)
     sequential = (_read_runs(contest.baseline) for contest in contests if contest.baseline)
     baselines = [Baseline(Cell(repeats), tried=1, is_tuned=True) for repeats in sequential if repeats]
-    return rank_against(assign_roles(runs), baselines) if runs else None
+    return rank_against(_join_seeds(runs), baselines) if runs else None
 
 
 def draw_panels(table: Table | None) -> dict[str, Captioned]:
@@ -33,6 +33,18 @@ def draw_panels(table: Table | None) -> dict[str, Captioned]:
     if not table:
         return {}
     return name_figures(draw_plots(table, [plot for plot in list_plots(table) if plot.is_panel]))
+
+
+def _join_seeds(runs: Sequence[Run]) -> list[Run]:
+    """Return the runs with roles by which a row's seeds are averaged, even if its data follow the seed.
+
+    Each value of a swept setting is tuned in a row of its own, even if it is a seed, as `algorithm.mixing.seed` is.
+    """
+    swept: set[str] = set()
+    for run in runs:
+        swept.update(run.manifest["varied"])
+    roles = {name: role for name, role in assign_roles(runs)[0].roles.items() if name not in swept}
+    return [run.changed(roles=roles) for run in runs]
 
 
 def _read_runs(row: Measured) -> list[Run]:

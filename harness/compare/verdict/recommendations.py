@@ -25,7 +25,7 @@ class Recommendation:
     def lines(self) -> list[Line]:
         """The cells to use, the fastest first; [] if no cell has a result.
 
-        They are those that no faster one beats, up to the slowest one that beats one worker, if any does.
+        They are those that no other cell beats, up to the slowest one that beats one worker, if any does.
         """
         if self.contest.leader is None:
             return []
@@ -33,9 +33,9 @@ class Recommendation:
         if self.varies_workers:
             fewest = self._find_fewest_workers(self.contest.leader)
             candidates = [line for line in candidates if line.cell.num_workers == fewest]
-        front: list[Line] = []
-        for line in candidates:
-            if not any(judge_lines(faster, line, self.contest.key).wins for faster in front):
+        front = candidates[:1]
+        for line in candidates[1:]:
+            if not any(judge_lines(other, line, self.contest.key).wins for other in self.contest.finishers):
                 front.append(line)
         if any(map(self.beats_baseline, front)):
             while not self.beats_baseline(front[-1]):

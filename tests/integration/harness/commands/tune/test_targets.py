@@ -133,6 +133,13 @@ def test_a_tuning_averages_its_seeds_although_their_data_follow_the_seed(folder)
     assert f" {entry['speedup']:.2f} = " in row
 
 
+def test_a_tuning_keeps_apart_the_values_of_a_seed_that_it_sweeps(folder):
+    graphs = "algorithm/mixing=random_regular", "algorithm.mixing.degree=2", "algorithm.mixing.seed=0,1"
+    settings = "algorithm=gossip", "hardware.num_workers=4", *graphs, "target.loss=5"
+    printed, _ = tune(folder, *STUDY, *settings, "--seeds=2")
+    assert re.search(r"^conclusion .*gossip\(seed=[01]\)", printed, re.M)
+
+
 def test_a_new_sweep_in_the_place_of_a_deleted_one_takes_its_own_target(folder):
     sweep = "-m", *RUN, "budget.epochs=1", "hydra.sweep.dir=out"
     assert read_level(run(folder, *sweep)) == LEVEL

@@ -158,6 +158,15 @@ def test_a_method_that_loses_to_a_recommended_one_is_not_recommended(tmp_path):
     assert "use noisy or steady on 4 workers" in study.conclude()
 
 
+def test_a_row_that_loses_to_the_same_method_on_fewer_workers_is_not_recommended(tmp_path):
+    study = Study(tmp_path)
+    for seed, epoch_s in enumerate((0.258, 0.287, 0.841)):
+        study.add("noisy", epoch_s, workers=8, seed=seed)
+        study.add("steady", 0.92, workers=8, seed=seed)
+        study.add("steady", 0.6, workers=2, seed=seed)
+    assert "the fastest so far, noisy on 8 workers," in study.conclude()
+
+
 def test_variants_that_win_together_are_named_with_their_workers(tmp_path):
     study = Study(tmp_path)
     for bandwidth, workers, epoch_s in ((1e6, 2, 0.4), (1e6, 8, 0.8), (1e9, 2, 0.4), (1e9, 8, 0.2)):
