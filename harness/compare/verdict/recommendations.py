@@ -14,6 +14,8 @@ from harness.compare.verdict.contests import Contest, hold_contests
 from harness.compare.verdict.duels import collect_times, is_baseline_unranked, judge_lines, judge_speedup
 from harness.compare.verdict.judge import TIED
 
+MOST_RIVALS = 20  # a cell is judged against only this many of the fastest, since all pairs of a large grid take minutes
+
 
 @dataclass(frozen=True)
 class Recommendation:
@@ -25,7 +27,7 @@ class Recommendation:
     def lines(self) -> list[Line]:
         """The cells to use, the fastest first; [] if no cell has a result.
 
-        They are those that no other cell beats, up to the slowest one that beats one worker, if any does.
+        They are those that none of the fastest beats, up to the slowest one that beats one worker, if any does.
         """
         if self.contest.leader is None:
             return []
@@ -33,9 +35,10 @@ class Recommendation:
         if self.varies_workers:
             fewest = self._find_fewest_workers(self.contest.leader)
             candidates = [line for line in candidates if line.cell.num_workers == fewest]
+        rivals = self.contest.finishers[:MOST_RIVALS]
         front = candidates[:1]
         for line in candidates[1:]:
-            if not any(judge_lines(other, line, self.contest.key).wins for other in self.contest.finishers):
+            if not any(judge_lines(other, line, self.contest.key).wins for other in rivals):
                 front.append(line)
         if any(map(self.beats_baseline, front)):
             while not self.beats_baseline(front[-1]):
