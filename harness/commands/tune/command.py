@@ -271,7 +271,9 @@ def _write_results(
     tracking = answers[0][0].setup.tracking  # that of the first contest
     if isinstance(tracking, WandB) and tracking.mode != "disabled":
         try:
-            console.say(f"W&B         {_upload(tracking, answers, options.settings)}")
+            place = _upload(tracking, answers, options.settings)
+            if tracking.mode == "online":  # an offline tuning ends with the commands of a sweep
+                console.say(f"W&B         {place}")
         except (UserError, ImportError) as error:
             console.say(f"note: {error}")
         if folder is not None:

@@ -32,7 +32,7 @@ def print_ending(console: Terminal, contests: Sequence[Contest], folder: Path | 
         table = rank_winners(of_problem)
         if table:
             ranked.append(replace(table, problem=lines.name_problem(of_problem[0])))
-            show_ranking(ranked[-1], console, _list_notes(of_problem))
+            show_ranking(ranked[-1], console, list_tuning_notes(of_problem))
     doubts = list_tuning_doubts(contests, ranked, folder)
     show_conclusion(ranked, doubts, console)
     winner = contests[0].rows[0]
@@ -50,7 +50,8 @@ def list_tuning_doubts(contests: Sequence[Contest], ranked: Sequence[Table], fol
     return sorted(doubts, key=lambda doubt: doubt.rank)
 
 
-def _list_notes(contests: Sequence[Contest]) -> list[tuple[str, str]]:
+def list_tuning_notes(contests: Sequence[Contest]) -> list[tuple[str, str]]:
+    """Return the labelled sentences that stand above the ranking of one problem."""
     notes = []
     for contest in contests:
         notes += [(label, text) for label, text in lines.sentences(contest, []) if label in ABOVE_RANKING]

@@ -1,9 +1,9 @@
-"""The answer of a tuning in words and tables, for its report. `ending.py` prints less."""
+"""The answer of a tuning in words, and its predictions, for its report. `ending.py` prints less."""
 
 import math
 from collections.abc import Iterator, Sequence
 
-from harness.commands.tune.answer import Contest, Entry, Measured, why_not
+from harness.commands.tune.answer import Contest, Measured, why_not
 from harness.commands.tune.efficiency import explain_efficiencies
 from harness.commands.tune.scaling import Scaling
 from harness.compare.text.sentences import describe_interval, describe_ratio
@@ -15,8 +15,6 @@ from harness.tuning.critical_batch import CriticalBatch
 from harness.tuning.trials import RATE
 
 Cells = dict[str, str]  # the texts of a table's row, by their headings
-MARKS = {TIED: "=", UNDECIDED: "?"}  # these replace the rank of a row that the first one does not beat
-LEFT = ("algorithm", "hardware", "tuned")  # the columns that are aligned to the left
 
 
 def title(contest: Contest) -> str:
@@ -45,19 +43,12 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
     yield from _describe_conditions(contest.setup)
     if best.summaries or baseline:
         yield "fastest", _describe_fastest(contest)
-    meanings = {TIED: "within 10% of row 1", UNDECIDED: "these seeds do not distinguish that from row 1"}
-    for outcome, label in ((TIED, "ties"), (UNDECIDED, "undecided")):
-        names = [str(row.winner.row) for row in contest.rows[1:] if row.rate_against(best) == outcome]
-        if names:
-            yield label, f"{'; '.join(names)}: {meanings[outcome]}"
-    if len(best.winner.runs) == 1:
-        yield "seeds", "one seed does not show how much runs vary; use --seeds 5"
     if baseline is None:
         yield "baseline", f"none, so there is no speedup: {why_not(contest.sequential)}"
     else:
-        time = _format_time(contest, baseline.mean().value)
-        time += f" ({_format_interval(baseline)})" if baseline.mean().is_known else ""
-        settings = _format_tuned(baseline, with_rate=True)
+        time = format_time(contest, baseline.mean().value)
+        time += f" ({format_interval(baseline)})" if baseline.mean().is_known else ""
+        settings = format_tuned(baseline, with_rate=True)
         yield "baseline", f"sequential, {settings}, {time}{_describe_missed_seeds(baseline)}"
     yield from (("efficiency", text) for text in explain_efficiencies(contest))
     for scaling in scalings:
@@ -103,33 +94,6 @@ def name_of(scaling: Scaling, among: Sequence[Scaling]) -> str:
     return " ".join([name, *varied]) + (f" on {hardware}" if has_several_machines else "")
 
 
-def table(contest: Contest) -> list[Cells]:
-    """Return a row of cells for each winner. A row that the first does not beat has one of `MARKS` for its rank."""
-    rows = []
-    for rank, row in enumerate(contest.rows, 1):
-        entry = contest.entry(row)
-        cells = {"#": MARKS.get(row.rate_against(contest.rows[0]), str(rank)) if rank > 1 else "1"}
-        cells |= {"algorithm": " ".join([entry["algorithm"], *entry["varied"]]), "hardware": entry["hardware"]}
-        cells |= {"workers": str(row.num_workers), "global batch": f"{row.global_batch:,}"}
-        cells["learning rate"] = f"{entry['learning_rate']:g}" if row.winner.runs else ""
-        cells["tuned"] = _format_tuned(row, with_rate=False) if row.winner.runs else ""
-        cells["time to target"] = _format_time(contest, entry["time_to_target_s"])
-        cells["95% interval"] = _format_interval(row)
-        cells["speedup = throughput x stat."] = _format_speedup(entry)
-        ends = entry["speedup_low"], entry["speedup_high"]
-        cells["its interval"] = "" if None in ends else " to ".join(map(_format_factor, ends))
-        cells[" "] = ", ".join(mark for mark in ("disturbed", "rough") if entry[mark])  # a column without a heading
-        needs_no_count = row.is_whole or not row.winner.runs  # all of its seeds held the target, or none ran
-        cells["seeds"] = "" if needs_no_count else f"{len(row.summaries)} of {len(row.winner.runs)}"
-        rows.append(cells)
-    for key in list(rows[0]):  # drop the empty columns, and the hardware if all rows have the same
-        texts = {cells[key] for cells in rows}
-        if not any(texts) or (key == "hardware" and len(texts) == 1):
-            for cells in rows:
-                del cells[key]
-    return rows
-
-
 def predictions(contest: Contest, scalings: Sequence[Scaling]) -> list[Cells]:
     """Return a row of cells for each number of workers that is predicted."""
     rows = []
@@ -137,27 +101,11 @@ def predictions(contest: Contest, scalings: Sequence[Scaling]) -> list[Cells]:
         for entry in scaling.predictions:
             cells = {"algorithm": name_of(scaling, scalings), "workers": str(entry["num_workers"])}
             cells["predicted steps"] = written(entry["steps_to_target"])
-            cells["time to target"] = _format_time(contest, entry["time_to_target_s"])
-            cells["speedup"] = _format_factor(entry["speedup"])
-            cells["stat. efficiency"] = _format_factor(entry["statistical_efficiency"])
+            cells["time to target"] = format_time(contest, entry["time_to_target_s"])
+            cells["speedup"] = format_factor(entry["speedup"])
+            cells["stat. efficiency"] = format_factor(entry["statistical_efficiency"])
             rows.append(cells)
     return rows
-
-
-def aligned(rows: Sequence[Cells]) -> Iterator[str]:
-    """Yield the lines of a table.
-
-    >>> print(*aligned([{"algorithm": "ddp", "workers": "2"}]), sep="|")
-    algorithm  workers|ddp              2
-    """
-    columns = []
-    for heading in rows[0]:
-        texts = [heading, *(row[heading] for row in rows)]
-        width = max(map(len, texts))
-        pad = str.ljust if heading in LEFT else str.rjust
-        columns.append([pad(text, width) for text in texts])
-    for line in zip(*columns, strict=True):
-        yield "  ".join(line).rstrip()
 
 
 def _describe_fastest(contest: Contest) -> str:
@@ -166,13 +114,13 @@ def _describe_fastest(contest: Contest) -> str:
     baseline = contest.baseline
     held_text = f"held the target with {len(best.summaries)} of {len(best.winner.runs)} seeds"
     if baseline and contest.fastest is baseline:
-        won = f"the sequential baseline, {_format_time(contest, baseline.mean().value)}"
+        won = f"the sequential baseline, {format_time(contest, baseline.mean().value)}"
         if best.is_whole:
             return f"{won}: {_describe_lead(baseline, best, str(best.winner.row))}"
         return f"{won}: {best.winner.row} {held_text}" if best.summaries else won
     lead = f": {_describe_lead(best, baseline, 'the tuned baseline')}" if baseline else ""
     doubt = "" if best.is_whole else f", but it {held_text}"
-    return f"{best.winner.row}, {_format_time(contest, best.mean().value)}{lead}{doubt}"
+    return f"{best.winner.row}, {format_time(contest, best.mean().value)}{lead}{doubt}"
 
 
 def _describe_lead(first: Measured, second: Measured, name: str) -> str:
@@ -183,7 +131,7 @@ def _describe_lead(first: Measured, second: Measured, name: str) -> str:
     if verdict and lead.is_known:
         phrase += f" ({describe_interval(lead, verdict.has_one_seed)})"
     outcome = first.rate_against(second)
-    if outcome in MARKS:
+    if outcome in (TIED, UNDECIDED):
         phrase += ", which is a tie" if outcome == TIED else ", which is undecided"
     return phrase
 
@@ -194,26 +142,25 @@ def _describe_missed_seeds(baseline: Measured) -> str:
     return f"; only {len(baseline.summaries)} of {len(baseline.winner.runs)} seeds held the target"
 
 
-def _format_tuned(row: Measured, with_rate: bool) -> str:
+def format_tuned(row: Measured, with_rate: bool) -> str:
+    """Return a row's tuned settings, such as "period=8 learning_rate=0.5"."""
     settings = [(key, value) for key, value in row.winner.settings if with_rate or key != RATE]
     return " ".join(f"{key.removeprefix('algorithm.')}={value:g}" for key, value in settings)
 
 
-def _format_time(contest: Contest, time_s: float | None) -> str:
+def format_time(contest: Contest, time_s: float | None) -> str:
+    """Return a time with its unit and the contest's clock; "" for None."""
     return "" if time_s is None else seconds(time_s, {"time/clock": contest.setup.hardware.clock_kind})
 
 
-def _format_interval(row: Measured) -> str:
+def format_interval(row: Measured) -> str:
+    """Return the 95% interval of a row's time in percent of its mean; "" if it is unknown."""
     mean = row.mean() if row.summaries else None
     if mean is None or not mean.is_known:
         return ""
     return f"{mean.low / mean.value - 1:+.0%} to {mean.high / mean.value - 1:+.0%}"
 
 
-def _format_speedup(entry: Entry) -> str:
-    factors = entry["speedup"], entry["throughput_speedup"], entry["statistical_efficiency"]
-    return "" if entry["speedup"] is None else "{} = {} x {}".format(*map(_format_factor, factors))
-
-
-def _format_factor(value: float | None) -> str:
+def format_factor(value: float | None) -> str:
+    """Return a ratio with two digits; "" for None."""
     return "" if value is None else format_ratio(value, digits=2)

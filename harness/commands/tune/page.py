@@ -8,11 +8,10 @@ from pathlib import Path
 
 import numpy as np
 import plotly.graph_objects as go
-from rich.table import Table as Grid
 
 from harness.commands.tune import lines as words
 from harness.commands.tune.answer import Contest
-from harness.commands.tune.ending import list_tuning_doubts
+from harness.commands.tune.ending import ABOVE_RANKING, list_tuning_doubts, list_tuning_notes
 from harness.commands.tune.panels import draw_panels, rank_winners
 from harness.commands.tune.recipe_rows import format_command
 from harness.commands.tune.scaling import Scaling
@@ -26,8 +25,8 @@ from harness.compare.ranking.rows import Table
 from harness.compare.reports import report
 from harness.compare.reports.export import Captioned, write_drawn
 from harness.compare.reports.html_tables import show_ranking
-from harness.compare.text.answer import headlines
-from harness.compare.text.conclusion import conclude
+from harness.compare.text.answer import headlines, summarize
+from harness.compare.text.caveats import list_notes
 from harness.compare.text.grids import lay_out_grid
 from harness.compare.text.sentences import join_words
 from harness.records.colours import shade_variants
@@ -41,7 +40,6 @@ READING = {  # the caption of each figure
 }
 APART = 1.025  # the factor between the marks of two algorithms at one x, whose bars would otherwise hide each other
 CRITICAL_WIDTH = 3  # the width in pixels of the interval of a critical batch size
-HEADLINES = ("fastest", "baseline")  # the labels of the sentences above the panels; the others follow the table
 
 Answered = tuple[Contest, Sequence[Scaling]]  # the ranking of one problem and clock, and how its algorithms scale
 
@@ -54,15 +52,23 @@ def page(answers: Sequence[Answered], folder: Path | None = None) -> str:
         contests = [contest for contest, _ in of_problem]
         table = rank_winners(contests)
         body.append(f"<h2>{escape(words.title_of_problem(contests))}</h2>")
-        body += report.show_sentences([*_list_conclusion(table), *_list_headlines(of_problem)])
+        notes = list_tuning_notes(contests)
+        if table:
+            body += report.show_sentences([*summarize(table), *notes, *list_notes(table)])
+            body.append(report.fold_ranking(table))
+        else:
+            body += report.show_sentences(notes)
+        doubts = list_tuning_doubts(contests, [table] if table else [], folder)
+        body += report.show_sentences([(doubt.label, doubt.text) for doubt in doubts], "caveats")
         panels = draw_panels(table)
         body += report.show_figures(panels, drawn)
+        details = _list_details(table, panels)
         for contest, scalings in of_problem:
             clock = f", {contest.setup.hardware.kind}" if len(of_problem) > 1 else ""
             body += _render_details(contest, scalings, clock)
-        doubts = list_tuning_doubts(contests, [table] if table else [], folder)
-        body += report.show_sentences([(doubt.label, doubt.text) for doubt in doubts], "caveats")
-        body += report.fold_details(_list_details(table, panels))
+            sentences = words.sentences(contest, scalings)
+            details += [(label + clock, text) for label, text in sentences if label not in ABOVE_RANKING]
+        body += report.fold_details(details)
         body += report.fold_figures(_caption_figures(of_problem), drawn)
     problems = dict.fromkeys(contest.setup.choices["problem"] for contest, _ in answers)
     return report.page(f"Tuning on {join_words(list(problems))}", body, drawn)
@@ -86,18 +92,6 @@ def _group_by_problem(answers: Sequence[Answered]) -> list[list[Answered]]:
     return grouped(answers, lambda answer: answer[0].rows[0].winner.row.contest[:2])  # by problem and target, not clock
 
 
-def _list_conclusion(table: Table | None) -> list[tuple[str, str]]:
-    conclusion = conclude(table) if table else ""
-    return [("conclusion", conclusion)] if conclusion else []
-
-
-def _list_headlines(answers: Sequence[Answered]) -> Iterator[tuple[str, str]]:
-    """Yield the lines about the fastest row and the baseline of each clock."""
-    for contest, scalings in answers:
-        clock = f", {contest.setup.hardware.kind}" if len(answers) > 1 else ""
-        yield from ((label + clock, text) for label, text in words.sentences(contest, scalings) if label in HEADLINES)
-
-
 def _list_details(table: Table | None, panels: Mapping[str, Captioned]) -> list[tuple[str, str]]:
     """Return the verdict on the simulator if both clocks were tuned, and the caveats of the panels."""
     details = []
@@ -109,13 +103,10 @@ def _list_details(table: Table | None, panels: Mapping[str, Captioned]) -> list[
 
 
 def _render_details(contest: Contest, scalings: Sequence[Scaling], clock: str) -> Iterator[str]:
-    """Yield the HTML of a contest's ranking with its caveats and, folded away, of its predictions and commands."""
-    caveats = [(label, text) for label, text in words.sentences(contest, scalings) if label not in HEADLINES]
-    ranking = [*show_ranking(_lay_out_table(words.table(contest))), *report.show_sentences(caveats, "caveats")]
-    yield report.fold(f"ranking{clock}", ranking, is_open=len(contest.rows) <= report.OPEN_LINES)
+    """Yield the HTML of a contest's predictions and commands, folded away."""
     if predicted := words.predictions(contest, scalings):
         heading = f"predictions, which were neither tuned nor run{clock}"
-        yield report.fold(heading, show_ranking(_lay_out_table(predicted)))
+        yield report.fold(heading, show_ranking(lay_out_grid(predicted)))
     commands = [contest.entry(row)["command"] for row in contest.rows if row.winner.runs]
     items = [f"<li><code>{escape(line)}</code></li>" for line in commands]
     offer = []
@@ -261,9 +252,3 @@ def _draw_steps(scaling: Scaling, name: str, colour: str, shape: str, shift: flo
         hover = [words.critical_batch(scaling)]
         yield Line([fit.low, fit.high], [steps, steps], name, colour, width=CRITICAL_WIDTH, group=name, hover=hover * 2)
         yield Line([fit.batch], [steps], name, colour, "", "ring", group=name, hover=hover)
-
-
-def _lay_out_table(rows: Sequence[words.Cells]) -> Grid:
-    """Return rows as a table. A heading that ends in a space aligns its column to the left."""
-    headings = {"tuned": "tuned ", " ": "  "}
-    return lay_out_grid([{headings.get(key, key): text for key, text in row.items()} for row in rows])

@@ -10,6 +10,7 @@ from harness.compare.ranking.baselines import against
 from harness.compare.ranking.best_baseline import Baseline
 from harness.compare.ranking.lines import SPEEDUPS
 from harness.compare.ranking.rows import Table, rank_against
+from harness.compare.ranking.unnamed import TUNED_SETTINGS
 from harness.compare.reading.roles import assign_roles
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import read_run, with_readable_rows
@@ -60,6 +61,7 @@ def _read_runs(row: Measured) -> list[Run]:
     relabelled = []
     for run in runs:
         manifest = {**run.manifest, "group": "tuning", "varied": swept_values | {"seed": run.seed}, "name": run.id}
+        manifest[TUNED_SETTINGS] = [key for key, _ in row.winner.settings]
         relabelled.append(run.changed(manifest=manifest, varied={"algorithm": label}))
     return relabelled
 

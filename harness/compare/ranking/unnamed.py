@@ -1,6 +1,7 @@
 """Finds the settings in which the rows of a ranking differ although their labels do not say so.
 
-These are mostly defaults that depend on the algorithm or on the workers. Each gets a column.
+These are mostly defaults that depend on the algorithm or on the workers. Each gets a column, and so does each
+setting that a tuning has chosen.
 """
 
 from collections.abc import Mapping, Sequence
@@ -13,6 +14,7 @@ from harness.compare.reading.settings import UNSET, settings
 
 RATE = "algorithm.learning_rate"
 BATCH = "algorithm.batch_size"  # the global batch has a column of its own
+TUNED_SETTINGS = "tuned_settings"  # a tuning adds this key to the manifests that it ranks, but stores it in no file
 
 
 def find_unnamed_settings(table: Table) -> dict[int, dict[str, Any]]:
@@ -22,18 +24,20 @@ def find_unnamed_settings(table: Table) -> dict[int, dict[str, Any]]:
     # `settings` hides their values. They are needed here, so it gets a manifest with an empty list.
     values = {id(cell): settings({**cell.first_run.manifest, "suited": ()}, "algorithm") for cell in cells}
     names = {RATE}  # the settings that may need a column
+    tuned: set[str] = set()
     cells_by_algorithm: dict[str, list[Cell]] = {}
     for cell in cells:
         names.update(cell.first_run.manifest.get("suited", ()))
+        tuned.update(cell.first_run.manifest.get(TUNED_SETTINGS, ()))
         cells_by_algorithm.setdefault(cell.option, []).append(cell)
     for variants in cells_by_algorithm.values():
         names |= _find_hidden_differences(variants, values)
     unnamed: dict[int, dict[str, Any]] = {id(cell): {} for cell in cells}
-    for name in sorted(names - {BATCH}):
+    for name in sorted(names - {BATCH} | tuned):
         cells_with_it = [cell for cell in cells if values[id(cell)].get(name, UNSET) != UNSET]
         varies = len({values[id(cell)][name] for cell in cells_with_it}) > 1
         is_named = all(_is_named(name, cell) for cell in cells_with_it)
-        if varies and not is_named and table.first_run.roles.get(name) != REPETITION:
+        if (varies or name in tuned) and not is_named and table.first_run.roles.get(name) != REPETITION:
             for cell in cells_with_it:
                 unnamed[id(cell)][name] = values[id(cell)][name]
     return unnamed

@@ -50,7 +50,7 @@ def show_ranking(grid: Grid) -> Iterator[str]:
         if not groups or workers[row] != workers[groups[-1][-1]] or ranks[row] == "1":
             groups.append([])
         groups[-1].append(row)
-    times = texts.get("time to\ntarget", texts.get("time to target"))
+    times = texts.get("time to\ntarget")
     winners = []
     for row, rank in enumerate(ranks):
         if rank == "1" and (times is None or re.match(r"[^>]*\d", times[row])):  # a missed target wins nothing

@@ -26,7 +26,7 @@ from harness.compare.text.caveats import caveats
 from harness.compare.text.partners import versions
 from harness.compare.text.sentences import counted, join_words
 from harness.compare.text.simulator import list_true_twins
-from harness.compare.text.table import WINNERS, conclusions, lay_out_winners, parts, title
+from harness.compare.text.table import WINNERS, conclusions, lay_out_simulator, lay_out_winners, parts, title
 from harness.compare.verdict.repeating import list_sweep_commands
 from harness.environment.importing import rare_full_collections
 
@@ -189,6 +189,12 @@ def show_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str
     return ['<div class="figures">', *shown, "</div>"]
 
 
+def fold_ranking(table: Table, is_alone: bool = False) -> str:
+    """Return the HTML of a table's ranking. A long one is folded away, unless the page has no figure for it."""
+    heading, ranking = next(parts(table))
+    return fold(heading, show_ranking(ranking), is_open=ranking.row_count <= OPEN_LINES or is_alone)
+
+
 def fold_figures(captioned: Mapping[str, Captioned], figures: list[str]) -> list[str]:
     """Return the HTML of some figures, folded away, and append them, as JSON, to `figures`."""
     return [fold(counted(len(captioned), "more figure"), show_figures(captioned, figures))] if captioned else []
@@ -213,18 +219,17 @@ def _show_section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures
     captioned = name_figures(plots)
     open_names = _choose_open_figures(table, [plot for plot, _ in plots])
     opened = {name: captioned.pop(name) for name in open_names}  # the figures that remain are folded away at the end
-    (heading, ranking), *error_grids = parts(table)
     yield f"<h2>{escape(title(table))}</h2>"
     yield from show_sentences(summarize(table))
-    yield fold(heading, show_ranking(ranking), is_open=ranking.row_count <= OPEN_LINES or not plots)
+    yield fold_ranking(table, is_alone=not plots)
     yield from show_sentences(caveats(table), "caveats")
     yield from show_figures(opened, figures)
     yield from fold_details(list_details(table))
     winners = lay_out_winners(table)
     if winners:
         yield fold(WINNERS, show_grid(winners))
-    for other_heading, grid in error_grids:
-        yield fold(other_heading, show_grid(grid))
+    for heading, grid in lay_out_simulator(table):
+        yield fold(heading, show_grid(grid))
     notes = list(conclusions(table))
     if notes:
         yield fold("the simulator's choices, and runs that could not be compared", _show_list(notes))

@@ -98,6 +98,11 @@ def parts(table: Table, joins_twins: bool = False) -> Iterator[tuple[str, Grid]]
     """Yield the grids of a table with their headings: first the ranking, and then the simulator's errors."""
     heading = f"ranking of {format_label(table.problem)}" if table.key else "time of each primitive"
     yield heading, lay_out_ranking(table, joins_twins)
+    yield from lay_out_simulator(table)
+
+
+def lay_out_simulator(table: Table) -> Iterator[tuple[str, Grid]]:
+    """Yield the grids of the simulator's errors with their headings."""
     twins = [row for row in table.rows if not row.is_another_machine]
     other_machines = [row for row in table.rows if row.is_another_machine]
     for rows, model, word in ((twins, "simulated", "error"), (other_machines, f"a model of {ANOTHER}", "difference")):

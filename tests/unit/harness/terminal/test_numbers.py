@@ -22,7 +22,7 @@ FORMATS = {
     "factor": factor,
     "estimate": format_estimate,
     "table_factor": columns.format_factor,
-    "tuning_factor": lines._format_factor,
+    "tuning_factor": lines.format_factor,
     "error": signed,
     "duration": duration,
     "epochs": format_epochs,

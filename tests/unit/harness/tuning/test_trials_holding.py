@@ -13,6 +13,7 @@ from harness.commands.tune.answer import Contest
 from harness.commands.tune.cases import baselines_of, rows_of
 from harness.commands.tune.study import Winner
 from harness.crossing import DECIDING_GROWTH
+from harness.deprecated import tuning_table
 from harness.records.record import Record
 from harness.runner.baselines.trials import try_setup
 from harness.settings.composing import composed
@@ -108,7 +109,7 @@ def test_the_answer_of_a_tuning_has_a_winning_baseline_a_wide_interval_and_the_c
     assert said["fastest"].startswith("the sequential baseline, 1 virtual s: 2.0x as fast as all_reduce")
     assert said["fastest"].endswith("which is undecided")
     assert said["efficiency"].startswith("2.00 for all_reduce") and "larger batch, 64" in said["efficiency"]
-    (cells,) = lines.table(contest)
+    (cells,) = tuning_table.table(contest)
     assert " to " in cells["95% interval"] and " to " in cells["its interval"]
     assert not contest.entry(contest.rows[0])["loses_to_baseline"] and contest.seeds_needed > 2
 

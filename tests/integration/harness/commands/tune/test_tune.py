@@ -72,10 +72,11 @@ def test_only_runs_with_fresh_seeds_are_reported(tuning):
 
 
 @pytest.mark.slow
-def test_the_report_begins_with_the_panels_of_a_comparison_and_has_the_speedup_of_the_table(tuning):
+def test_the_report_has_the_ranking_and_the_panels_of_a_comparison_with_the_speedup_of_the_tuning(tuning):
     folder, _, (entry,) = tuning
     (report,) = folder.glob("runs/tunings/*/report.html")
-    unfolded = report.read_text().partition("<details")[0]
+    unfolded = report.read_text().partition("<details>")[0]
+    assert unfolded.index("ranking of") < unfolded.index("<h3>") and f">{entry['learning_rate']:g}</td>" in unfolded
     assert re.findall("<h3>(.*?)</h3>", unfolded) == [
         "Speedup",
         "Throughput",
@@ -89,7 +90,7 @@ def test_the_report_begins_with_the_panels_of_a_comparison_and_has_the_speedup_o
     captions = " ".join(re.findall("<figcaption>(.*?)</figcaption>", report.read_text()))
     assert "fresh seeds" in captions and "untuned" not in captions
     assert "error bars: 95% intervals" in {line.name for line in figure_of(report, "Speedup over workers").data}
-    assert report.read_text().count('<tr class="winner">') == 1 and "time to target\n(virtual " in report.read_text()
+    assert report.read_text().count('<tr class="winner">') == 1 and "time to\ntarget\n(virtual " in report.read_text()
 
 
 @pytest.mark.slow
