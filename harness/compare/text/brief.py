@@ -14,6 +14,7 @@ from harness.compare.text.answer import summarize
 from harness.compare.text.caveats import list_notes
 from harness.compare.text.conclusion import list_sentences, make_sentence
 from harness.compare.text.doubts import Doubt
+from harness.compare.text.sentences import counted
 from harness.compare.text.simulator import list_true_twins
 from harness.compare.text.table import drop_spare_columns, measure_width, parts, print_heading, show_labelled, title
 
@@ -43,12 +44,13 @@ def show_conclusion(ranked: Sequence[Table], doubts: Sequence[Doubt], console: C
     """Print the conclusion of some tables, and the first of their ranked doubts with what to do about it."""
     lines = _word_doubt(doubts[0]) if doubts else {}
     room = MOST_WORDS - (_count_words(doubts[0].sentence, doubts[0].fix) if doubts else 0)
-    sentences = _list_sentences(ranked)
-    for topic in [*LEFT_OUT_FIRST, *reversed(list(sentences)[1:])]:
-        if len(sentences) > MOST_SENTENCES or _count_words(*sentences.values()) > room:
-            sentences.pop(topic, None)
+    # A family joins the tables that differ only in a setting of the problem, or in the target.
+    family = ranked[0].family if ranked else None
+    if family is not None and len(family.rows) == len(family.all_rows):
+        ranked = [family]
+    sentences = _conclude_table(ranked[0], room) if len(ranked) == 1 else _conclude_tables(ranked, room)
     console.print()
-    for label, text in {"conclusion": "\n".join(sentences.values()), **lines}.items():
+    for label, text in {"conclusion": "\n".join(sentences), **lines}.items():
         if text:
             indented = text.replace("\n", "\n" + " " * LABEL_WIDTH)
             console.print(Text.assemble((f"{label:<{LABEL_WIDTH}}", "bold"), indented), soft_wrap=True)
@@ -62,21 +64,36 @@ def count_further_doubts(doubts: Sequence[Doubt]) -> str:
     return f"{num_further} more doubt{'' if num_further == 1 else 's'}: "
 
 
-def _list_sentences(ranked: Sequence[Table]) -> dict[str, str]:
-    """Return the conclusion's sentences by their topics. Tables of different problems get one sentence each."""
-    # A family joins the tables that differ only in a setting of the problem, or in the target.
-    family = ranked[0].family if ranked else None
-    if family is not None and len(family.rows) == len(family.all_rows):
-        ranked = [family]
-    sentences = {}
+def _conclude_table(table: Table, room: int) -> list[str]:
+    """Return the most important sentences on one table that fit into `room` words. The first one always stays."""
+    sentences = _list_sentences(table)
+    for topic in [*LEFT_OUT_FIRST, *reversed(list(sentences)[1:])]:
+        if not _is_brief(list(sentences.values()), room):
+            sentences.pop(topic, None)
+    return list(sentences.values())
+
+
+def _conclude_tables(ranked: Sequence[Table], room: int) -> list[str]:
+    """Return the first sentence of as many tables as fit into `room` words, and then how many tables are left."""
+    firsts = []
     for table in ranked:
-        # Scripts, primitives and tables without any result have no conclusion, but lines on their fastest rows.
-        of_table = list_sentences(table) or {label: make_sentence(text) for label, text in summarize(table)}
-        if len(ranked) == 1:
-            return of_table
-        for text in list(of_table.values())[:1]:
-            sentences[title(table)] = f"{table.problem}: {text}"
+        for text in list(_list_sentences(table).values())[:1]:
+            firsts.append(f"{table.problem}: {text}")
+    sentences = firsts
+    for count in reversed(range(1, len(firsts))):
+        if not _is_brief(sentences, room):
+            rest = counted(len(firsts) - count, "more table")
+            sentences = [*firsts[:count], f"There is no room here for the conclusions of {rest}."]
     return sentences
+
+
+def _list_sentences(table: Table) -> dict[str, str]:
+    # Scripts, primitives and tables without any result have no conclusion, but lines on their fastest rows.
+    return list_sentences(table) or {label: make_sentence(text) for label, text in summarize(table)}
+
+
+def _is_brief(sentences: Sequence[str], room: int) -> bool:
+    return len(sentences) <= MOST_SENTENCES and _count_words(*sentences) <= room
 
 
 def _word_doubt(doubt: Doubt) -> dict[str, str]:

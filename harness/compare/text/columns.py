@@ -285,14 +285,17 @@ def _format_difference(row: Row, line: Line) -> str:
     return signed(row.error.signed) if row.error else "yes"
 
 
+def list_factors(line: Line) -> list[float]:
+    """Return speedup, throughput and efficiency: to the target, else at the common value, else only the throughput."""
+    if not line.common_speedups:
+        return [line.speedups[name].value for name in SPEEDUPS if name in line.speedups]
+    speedup = line.common_speedups["time_to_target"].value
+    efficiency = line.common_speedups["statistical_efficiency"].value
+    return [speedup, speedup / efficiency, efficiency]
+
+
 def _format_speedup(line: Line) -> str:
-    """Return "speedup = throughput x efficiency": to the target, else at the common value, else only the throughput."""
-    values = [line.speedups[name].value for name in SPEEDUPS if name in line.speedups]
-    if line.common_speedups:
-        speedup = line.common_speedups["time_to_target"].value
-        efficiency = line.common_speedups["statistical_efficiency"].value
-        values = [speedup, speedup / efficiency, efficiency]
-    factors = [format_factor(value) for value in values]
+    factors = [format_factor(value) for value in list_factors(line)]
     if len(factors) == len(SPEEDUPS):
         return "{} = {:>4} x {:>4}".format(*factors)
     return f"throughput {factors[0]:>4}" if factors else ""

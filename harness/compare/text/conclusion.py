@@ -21,6 +21,7 @@ from harness.compare.grouping.quantities import quantity, value
 from harness.compare.ranking.lines import EPOCH, STEP, TARGET, Line
 from harness.compare.ranking.rows import Table
 from harness.compare.reading.settings import WORKERS
+from harness.compare.text.columns import format_factor, list_factors
 from harness.compare.text.regions import describe_condition, describe_region, list_varied_settings
 from harness.compare.text.sentences import (
     ONE_WORKER,
@@ -126,12 +127,16 @@ def _describe_choice(table: Table, recommendation: Recommendation) -> str:
     rival = ONE_WORKER if _has_tuned_baseline(table, best) else f"{ONE_WORKER}, whose rate is not tuned"
     marks = _describe_marks(lines, SPEEDUP if verdict else TIME)
     if contest.key in (THROUGHPUT, EPOCH):
-        rate = f"{_describe_speedups([best], contest.key)} that of {ONE_WORKER}" if verdict else _describe_rate(best)
+        rate = f"{_describe_throughput(best, contest.key)} that of {ONE_WORKER}" if verdict else _describe_rate(best)
         verb = "has" if len(lines) == 1 else "have"
         return f"{_name_with_workers(contest.design, lines, 'and')} {verb} the most throughput, {rate}{marks}"
     leader = _name_with_workers(contest.design, [best])
     if contest.key == TARGET and is_baseline_unranked(best):
-        return f"{leader} is undecided against {ONE_WORKER}, which {describe_unranked_baseline(best)}"
+        undecided = f"{leader} is undecided against {ONE_WORKER}, which {describe_unranked_baseline(best)}"
+        if not best.common_speedups:
+            return undecided
+        speedup = format_factor(best.common_speedups["time_to_target"].value)
+        return f"{undecided}: up to the best {table.target.metric} that both reach, its speedup is {speedup}x"
     choice = f"use {_name_with_workers(contest.design, lines)}" + (", the fastest so far" if contest.races else "")
     if verdict is None:
         return f"{choice}: {_describe_results(table, lines)}{marks}"
@@ -159,6 +164,14 @@ def _describe_speedups(lines: Sequence[Line], key: str) -> str:
     ratios = describe_ratios([verdict.lead for verdict in verdicts])
     is_rough = key == TARGET and any(line.has_rough_speedup for line in lines)
     return f"about {ratios}" if is_rough else ratios
+
+
+def _describe_throughput(line: Line, key: str) -> str:
+    """Return a cell's speedup in throughput as its row has it, which is up to the common value if there is one."""
+    if not line.common_speedups:
+        return _describe_speedups([line], key)
+    _, throughput, _ = list_factors(line)
+    return f"{format_factor(throughput)}x"
 
 
 def _describe_marks(lines: Sequence[Line], number: str) -> str:
@@ -246,7 +259,7 @@ def _describe_losers(recommendation: Recommendation) -> str:
     if leads:
         verb = "takes" if len(leads) == 1 else "take"
         ratios = describe_ratios(list(leads.values()))
-        clauses.append(f"{list_names(list(leads))} {verb} {ratios} as long as the fastest")
+        clauses.append(f"{list_names(list(leads))} {verb} {ratios} as long as {next(iter(best_by_method))}")
     if slow_names:
         clauses.append(f"{list_names(slow_names)} {'loses' if len(slow_names) == 1 else 'lose'} to {ONE_WORKER}")
     return join_clauses(clauses)

@@ -1,6 +1,7 @@
 """Finds the doubts about contests that are still open, each with the runs that would decide it."""
 
 import os
+import re
 import shlex
 from collections.abc import Iterator, Sequence
 from math import sqrt
@@ -9,6 +10,7 @@ from pathlib import Path
 from harness.compare.ranking.best_baseline import TUNED
 from harness.compare.ranking.lines import TARGET, Line
 from harness.compare.ranking.rows import Table
+from harness.compare.reading.run import Run
 from harness.compare.text.conclusion import list_names
 from harness.compare.text.doubts import FEW_SEEDS, MINOR, MISSED_TARGET, POOR_WINNER, Doubt
 from harness.compare.text.sentences import (
@@ -21,6 +23,7 @@ from harness.compare.verdict.contests import KINDS, Contest
 from harness.compare.verdict.duels import THROUGHPUT, is_baseline_gone, judge_stopped_baseline
 from harness.compare.verdict.more_seeds import count_needed_seeds, plan_more_seeds
 from harness.compare.verdict.recommendations import find_main_recommendation, list_recommendations
+from harness.compare.verdict.repeating import repeat_sweep
 from harness.compare.verdict.undecided import Undecided
 from harness.environment.sizes import MOST_SEEDS
 from harness.records.trend import Trend
@@ -31,6 +34,7 @@ from harness.terminal.commands import typed
 LABEL = "to decide"
 COMMANDS = 3  # the most commands for longer runs per clock; the notes below the tables list the others
 FAR_ABOVE = 1.5  # a final loss is far above another from this factor on
+_BUDGET_OVERRIDE = re.compile(r"\b(?:budget|problem|target)\.\w+=[^\s,;]+")  # advice is stored only as text
 
 
 def list_open_questions(ranked: Sequence[Table]) -> Iterator[Doubt]:
@@ -123,7 +127,10 @@ def _doubt_missed_target(contests: Sequence[Contest]) -> Iterator[Doubt]:
     for run in contest.lines[0].cell.runs:
         if advice := run.summary.get("target/advice"):
             sentence, _, fix = advice.partition(": ")
-            yield Doubt(MISSED_TARGET, "missed", f"with {name_row(contest, contest.lines[0])}, {sentence}", fix)
+            sentence = f"with {name_row(contest, contest.lines[0])}, {sentence}"
+            overrides = _BUDGET_OVERRIDE.findall(fix)
+            command = repeat_sweep(_list_runs(contests), overrides) if "budget." in "".join(overrides) else ""
+            yield Doubt(MISSED_TARGET, "missed", sentence, "train for longer" if command else fix, command)
             return
 
 
@@ -141,23 +148,39 @@ def _doubt_baseline(contests: Sequence[Contest]) -> Iterator[Doubt]:
     for contest in contests:
         # In a duel, no `rival` means the baseline, and no `verdict` means that it has no time, but has not lost.
         if any(duel.rival is None and duel.verdict is None for duel in contest.result.duels):
-            yield Doubt(MISSED_TARGET, LABEL, *_advise_on_baseline(contest.finishers[0]))
+            sentence, fix, overrides = _advise_on_baseline(contest.finishers[0])
+            command = repeat_sweep(_list_runs(contests), overrides) if overrides else ""
+            yield Doubt(MISSED_TARGET, LABEL, sentence, fix, command)
             return
 
 
-def _advise_on_baseline(leader: Line) -> tuple[str, str]:
-    """Return why the baseline of a leader has no time to the target, and what would give it one."""
+def _advise_on_baseline(leader: Line) -> tuple[str, str, list[str]]:
+    """Return why the baseline of a leader has no time to the target, what would give it one, and those overrides."""
     if is_baseline_gone(leader):
         fix = "compare these runs where they were made, or copy their whole runs_dir"
-        return "the baseline's curve is missing", fix
+        return "the baseline's curve is missing", fix, []
     trend = judge_stopped_baseline(leader)
+    target = leader.cell.first_run.target
     if trend == Trend.PROMISING:
-        fix = "repeat the runs with a larger budget, such as budget.epochs=null budget.until_target=true"
-        return "the baseline stopped before the leader reached the target, so it has not lost", fix
-    metric = leader.cell.first_run.target.metric
+        overrides = ["budget.epochs=null", "budget.until_target=true"]
+        if leader.cell.first_run.is_retargeted:
+            overrides.append(f"{target.setting}={target.level}")
+        fix = f"repeat the runs with a larger budget, such as {' '.join(overrides)}"
+        return "the baseline stopped before the leader reached the target, so it has not lost", fix, overrides
     fix = "repeat the runs with baseline=tuned, for a better learning rate"
+    overrides = ["baseline=tuned"]
     if any(leader.cell.values(TUNED)):  # the baseline is tuned already
         fix = "choose an easier target with twinclock compare --target"
+        overrides = []
     if trend == Trend.SLOW:
-        return f"the baseline's {metric} fell too slowly to say when it meets the target", f"{fix}, or raise the budget"
-    return f"the baseline's {metric} did not improve steadily in the second half of its run", fix
+        sentence = f"the baseline's {target.metric} fell too slowly to say when it meets the target"
+        return sentence, fix if overrides else f"{fix}, or raise the budget", overrides
+    return f"the baseline's {target.metric} did not improve steadily in the second half of its run", fix, overrides
+
+
+def _list_runs(contests: Sequence[Contest]) -> list[Run]:
+    runs: list[Run] = []
+    for contest in contests:
+        for line in contest.lines:
+            runs += line.cell.runs
+    return runs

@@ -7,6 +7,7 @@ from harness.compare.ranking.lines import Line
 from harness.compare.text.doubts import FEW_SEEDS, MINOR, MISSED_TARGET, UNFAIR_RATE, WRONG_TIME, Doubt
 from harness.compare.text.sentences import blank_details, counted, join_words
 from harness.compare.text.tuning import list_jobs, widen_tune_command
+from harness.compare.verdict.repeating import repeat_sweep
 from harness.terminal.caveats import NO_EXCHANGE, Caveat
 from harness.terminal.speedup import FAIR
 
@@ -17,6 +18,7 @@ RANKS = {"unfair": UNFAIR_RATE, "noisy_target": FEW_SEEDS}
 RANKS |= dict.fromkeys((NO_EXCHANGE, "unsteady", "short_baseline", "no_baseline"), MISSED_TARGET)  # a missing result
 RANKS |= dict.fromkeys(("old_baseline", "machines", "autograd", "unpriced", "slow_data"), MINOR)
 RANKS |= dict.fromkeys(("uncompiled", "unlogged"), MINOR)
+OF_BUSY_MACHINE = ("disturbed", "disturbed_baseline", "speed_change")  # a new sweep times a disturbed baseline again
 LISTED = 3  # the most values of a setting by which rows are named
 
 
@@ -40,6 +42,8 @@ def describe_run_caveats(lines: Sequence[Line]) -> Iterator[Doubt]:
         if caveat.fix.startswith(FAIR):
             command = widen_tune_command(caveat.fix.removeprefix(FAIR), list_jobs(first.cell.first_run, runs))
             yield doubt._replace(rank=UNFAIR_RATE, fix="tune the rates for a fair comparison", command=command)
+        elif caveat.kind in OF_BUSY_MACHINE and (command := repeat_sweep(runs)):
+            yield doubt._replace(fix="repeat the sweep on an idle machine", command=command)
         else:
             yield doubt._replace(fix=caveat.fix)
 

@@ -14,7 +14,7 @@ from harness.terminal.calls import choose_wording, reword_commands
 from harness.terminal.commands import name_launcher, select_slurm_overrides, typed
 
 DROPPED = ("seed", "sweep", "replay", "resume", "tracking.id")  # settings that belong to the earlier run or its sweep
-OF_ONE_SWEEP = ("sweep", "resume", "hydra.sweep.dir", "hydra.sweeper.only_like")  # a new sweep must not repeat these
+OF_ONE_SWEEP = ("resume", "hydra.sweep.dir", "hydra.sweeper.only_like")  # a new sweep must not repeat these
 
 
 def command(cell: Cell, settings: Sequence[str], seeds: Sequence[int] = ()) -> str:
@@ -57,6 +57,22 @@ def list_sweep_commands(runs: Sequence[Run]) -> list[str]:
     return commands
 
 
+def repeat_sweep(runs: Sequence[Run], settings: Sequence[str] = ()) -> str:
+    """Return the command that starts the sweep of some runs anew, with overrides; "" unless they have one sweep."""
+    from harness.settings.defaults import SWEEP_FILE  # noqa: PLC0415 - imports Hydra
+    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415
+
+    folders = find_sweep_folders(runs)
+    is_one_sweep = len(folders) == 1 and all(run.directory.absolute().is_relative_to(folders[0]) for run in runs)
+    saved = SavedCommand.read(folders[0], SWEEP_FILE) if is_one_sweep else None
+    if saved is None or not saved.arguments:
+        return ""
+    replaced = {*OF_ONE_SWEEP, *map(_parse_key, settings)}
+    arguments = [saved.move_paths(argument) for argument in saved.arguments if _parse_key(argument) not in replaced]
+    shell_command = _format_command([*arguments, *settings], saved.places.found(saved.places.working))
+    return choose_wording(shell_command, "sweep", settings)
+
+
 def repeat_with_twin(real_runs: Sequence[Run], twin: str) -> str:
     """Return the command of the first real run's sweep, with the hardware `twin` in place of its simulated machines.
 
@@ -77,7 +93,7 @@ def repeat_with_twin(real_runs: Sequence[Run], twin: str) -> str:
         # Keep `hardware.x=...` only if the real machine has the setting x. The new `hardware=...` is added below.
         group, *names = re.split("[./@]", _parse_key(argument))  # "hardware.memory.sockets" gives three parts
         is_real_setting = group == "hardware" and names and names[0] in first.config["hardware"]
-        if (group != "hardware" or is_real_setting) and _parse_key(argument) not in OF_ONE_SWEEP:
+        if (group != "hardware" or is_real_setting) and _parse_key(argument) not in ("sweep", *OF_ONE_SWEEP):
             arguments.append(saved.move_paths(argument))
     changes = [hardware, *_list_twin_placement(real_runs)]
     folder = saved.places.found(saved.places.working)  # the sweep's working directory, even if the project has moved

@@ -106,7 +106,7 @@ def test_both_clocks_get_the_choice_the_error_and_one_command(tmp_path, monkeypa
     assert (
         "conclusion On numa2, use hogwild, parameter_server or gossip on 2 workers: "
         "they are 1.8x to 1.9x as fast as one worker, whose rate is not tuned. "
-        "all_reduce and federated take 1.4x to 1.9x as long as the fastest, and fsdp and pipeline lose to one worker. "
+        "all_reduce and federated take 1.4x to 1.9x as long as hogwild, and fsdp and pipeline lose to one worker. "
         "The simulator gives the same order. The simulated speedups are off by 20% in the median. "
         "doubt One seed cannot separate hogwild from parameter_server and gossip. Run about 5 seeds in all: "
         f"next {typed('run')} -m "
@@ -250,6 +250,38 @@ def test_one_worker_has_not_beaten_a_setting_that_stopped_too_early(tmp_path):
 def test_a_missed_target_has_the_advice_of_the_closest_run(tmp_path, capsys):
     write_misses(tmp_path)
     assert "next        judging by its curve, budget.epochs=45 reaches the target\n" in read_ending(tmp_path, capsys)
+
+
+def test_a_sweep_that_missed_its_target_gets_its_own_command_with_that_budget(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    write_misses(tmp_path)
+    save_sweep(tmp_path, ["-m", "budget.epochs=20", "hardware.num_workers=2,4", "resume=auto"], [])
+    ending = read_ending(tmp_path, capsys)
+    assert f"Train for longer:\nnext        {typed('run')} -m hardware.num_workers=2,4 budget.epochs=45\n" in ending
+
+
+def test_a_disturbed_sweep_gets_its_own_command(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    Study(tmp_path).add("ddp", 0.5, perf__disturbed_frac=0.5)
+    save_sweep(tmp_path, ["-m", "algorithm=ddp"], [])
+    assert f"idle machine:\nnext        {typed('run')} -m algorithm=ddp\n" in read_ending(tmp_path, capsys)
+
+
+def test_a_stalled_baseline_gets_the_sweep_with_a_tuned_one(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    study = Study(tmp_path)
+    study.baselines[0] = write_baseline(tmp_path, "sgd", curve(1000, epoch_s=0.01))
+    study.add("ddp", 1.0)
+    save_sweep(tmp_path, ["-m", "algorithm=ddp", "baseline=fresh"], [])
+    assert f"next        {typed('run')} -m algorithm=ddp baseline=tuned\n" in read_ending(tmp_path, capsys)
+
+
+def test_the_ending_counts_the_tables_whose_conclusion_has_no_room(tmp_path, capsys):
+    for number in range(6):
+        folder = write_trained(tmp_path / str(number), "ddp", curve(2), config={"problem": {"width": number}})
+        Record(folder).amend({"tags": ["ddp", "sim_numa2", f"model{number}"]})
+    conclusion = read_ending(tmp_path, capsys).partition("\ndetails")[0].splitlines()
+    assert conclusion[-1].endswith(f"the conclusions of {6 - len(conclusion) + 1} more tables.")
 
 
 def test_a_wrong_time_goes_before_an_unfair_rate_and_that_before_the_seeds(tmp_path, capsys):

@@ -38,7 +38,7 @@ def test_the_conclusion_names_the_optimum_and_what_limits_each_side(study):
     add_periods(study, luck=(0.99, 1.0, 1 / 0.99))
     assert study.conclude() == (
         "On sim_numa2, use local(period=8) on 4 workers: it is 4.00x as fast as one worker, whose rate is not tuned.\n"
-        "local(period=64) and local(period=1) take 3.00x to 4.00x as long as the fastest."
+        "local(period=64) and local(period=1) take 3.00x to 4.00x as long as local(period=8)."
     )
     assert study.list_limits() == [
         "At period=1, local spends 75% of its workers' time communicating.",

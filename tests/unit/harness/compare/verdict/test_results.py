@@ -127,7 +127,8 @@ def test_a_baseline_that_falls_too_slowly_is_not_only_told_to_train_longer(tmp_p
     study = Study(tmp_path)
     study.baselines[0] = write_baseline(tmp_path, "sgd", curve(1000, epoch_s=0.01))
     study.add("a", 1.0)
-    assert study.conclude().endswith("which learned too slowly.")
+    expected = "which learned too slowly: up to the best train/loss that both reach, its speedup is 4.04x."
+    assert study.conclude().endswith(expected) and " 4.04 = " in repr(study.compare())
     assert "too slowly to say when it meets the target: repeat the runs with baseline=tuned" in repr(study.compare())
 
 
