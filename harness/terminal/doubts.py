@@ -65,7 +65,7 @@ def _describe_noise(summary: Mapping[str, Any]) -> str:
     if "speedup/throughput_min" in summary:
         low = summary["speedup/throughput_min"]
         high = summary["speedup/throughput_max"]
-        return f"its timings give {written(low)}x to {written(high)}x throughput" if high > WIDE * low else ""
+        return f"repeated timings give {written(low)}x to {written(high)}x throughput" if high > WIDE * low else ""
     baseline_s = summary.get("speedup/baseline_s", SHORT_S)
     if baseline_s < SHORT_S and "speedup/timings" not in summary:
         return f"a baseline of {seconds(baseline_s, dict(summary))} is too short to time"

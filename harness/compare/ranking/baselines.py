@@ -92,7 +92,7 @@ def _mark_lost_baselines(runs: Sequence[Run]) -> list[Run]:
 
 def _lacks_baseline_curve(run: Run) -> bool:
     """Return whether a run had a whole baseline, which has no curve for the target that the table has instead."""
-    needs_curve = own_id(run) and LIMIT not in run.summary and (run.is_retargeted or run.has_chosen_target)
+    needs_curve = own_id(run) and LIMIT not in run.summary and run.has_new_target
     return bool(needs_curve) and not (run.own_baseline and run.own_baseline.has_curve)
 
 

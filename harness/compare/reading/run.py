@@ -138,6 +138,11 @@ class Run:
         return bool(self.target_reason) and self.target.level is not None
 
     @property
+    def has_new_target(self) -> bool:
+        """Whether the run is measured against a target that its own command lacks."""
+        return self.is_retargeted or self.has_chosen_target
+
+    @property
     def has_lost_target(self) -> bool:
         """Whether the run met its target and did not hold it. It then has no time to the target."""
         return "target/lost" in self.summary

@@ -6,17 +6,20 @@ from harness.compare.grouping.machines import ANOTHER
 from harness.compare.ranking.errors import TOLERANCE, WHOLLY_MEASURED
 from harness.compare.ranking.lines import TARGET
 from harness.compare.ranking.rows import Table
+from harness.compare.ranking.unnamed import RATE
 from harness.compare.reading.labels import find_shared_settings
 from harness.compare.reading.options import spell_label
 from harness.compare.reading.run import REPETITION
 from harness.compare.reading.targets import TEST_SUBSET
 from harness.compare.reading.versions import CHANGED_FILES, PROBLEM_DATA
 from harness.compare.text.deciding import list_open_questions
-from harness.compare.text.doubts import MINOR, MISSED_TARGET, UNFAIR_RATE, Doubt
+from harness.compare.text.doubts import MINOR, MISSED_TARGET, Doubt
 from harness.compare.text.placements import describe_placements
 from harness.compare.text.run_caveats import describe_run_caveats
 from harness.compare.text.sentences import counted, join_words, rough_sentence
 from harness.compare.text.simulator import advise_on_other_machines, list_true_twins, needs_calibration
+from harness.compare.text.tuning import TUNE_RATES, find_tune_command
+from harness.compare.verdict.repeating import list_target_overrides, repeat_sweep
 from harness.records.time_scale import TIMINGS
 from harness.target import EARLIER_RULE
 from harness.terminal.commands import typed
@@ -44,11 +47,24 @@ def list_doubts(ranked: Sequence[Table]) -> list[Doubt]:
     doubts = [*list_open_questions(ranked), *describe_run_caveats([line for table in ranked for line in table.lines])]
     for table in ranked:
         doubts += _doubt_ranking(table)
-    # One rate is too low for some rows and too high for others, so a tuning replaces all advice to change it.
-    is_one_sweep = len({run.manifest.get("group") or run.id for table in ranked for run in table.runs}) == 1
-    if is_one_sweep and any(doubt.rank == UNFAIR_RATE and doubt.command for doubt in doubts):
-        doubts = [doubt._replace(fix="") if "algorithm.learning_rate" in doubt.fix else doubt for doubt in doubts]
-    return sorted(dict.fromkeys(doubts), key=lambda doubt: doubt.rank)
+    doubts = sorted(dict.fromkeys(doubts), key=lambda doubt: doubt.rank)
+    if not any(RATE in doubt.fix for doubt in doubts):
+        return doubts
+    command = find_tune_command([run for table in ranked for run in table.runs])
+    return _advise_tuning(doubts, command) if command else doubts
+
+
+def _advise_tuning(doubts: Sequence[Doubt], command: str) -> list[Doubt]:
+    """Return the doubts with one tuning in place of all advice on the rate, which would change it for every row."""
+    advised: list[Doubt] = []
+    for doubt in doubts:
+        if RATE not in doubt.fix:
+            advised.append(doubt)
+        elif any(earlier.fix == TUNE_RATES for earlier in advised):
+            advised.append(doubt._replace(fix=""))
+        else:
+            advised.append(doubt._replace(fix=TUNE_RATES, command=command))
+    return advised
 
 
 def list_notes(table: Table) -> Iterator[tuple[str, str]]:
@@ -82,8 +98,17 @@ def _doubt_ranking(table: Table) -> Iterator[Doubt]:
     }
     for label, text in [*_describe_versions(table), *describe_placements(table), *sentences.items()]:
         sentence, _, fix = text.partition(": ")
-        if sentence:
+        if sentence and label == "rough" and (command := _repeat_with_target(table)):
+            yield Doubt(MINOR, label, sentence, "repeat the sweep with this target", command)
+        elif sentence:
             yield Doubt(MINOR, label, sentence, fix)
+
+
+def _repeat_with_target(table: Table) -> str:
+    """Return the command that repeats a sweep with its table's target; "" if the sweep has had that target."""
+    overrides = list_target_overrides(table.first_run)
+    is_only_table = len(table.rows) == len(table.all_rows)  # other tables have other targets
+    return repeat_sweep(table.runs, overrides) if overrides and is_only_table else ""
 
 
 def _describe_versions(table: Table) -> Iterator[tuple[str, str]]:

@@ -5,7 +5,7 @@
 | choice | the algorithms, the workers and the speedup, or that nothing beats one worker |
 | workers | where more workers stop paying, and whether throughput or statistical efficiency is the reason |
 | settings | where the winner changes over the other swept settings, such as the bandwidth |
-| losers | which methods are slower |
+| losers | which methods lose to one worker |
 | simulated | the choice among the simulated runs, if some of them have no real twin |
 | order, error | whether the twins have the order of the real runs, and how far off they are |
 
@@ -13,6 +13,7 @@ With both clocks, the first four are about the real runs. `verdict/recommendatio
 """
 
 import math
+import re
 from collections.abc import Sequence
 from functools import partial
 
@@ -35,18 +36,18 @@ from harness.compare.text.sentences import (
 )
 from harness.compare.text.simulator import describe_order, describe_typical_error, list_true_twins
 from harness.compare.verdict.contests import KINDS, Contest
-from harness.compare.verdict.duels import THROUGHPUT, is_baseline_unranked, judge_lines, judge_speedup
+from harness.compare.verdict.duels import THROUGHPUT, is_baseline_unranked, judge_speedup
 from harness.compare.verdict.judge import LOST, TIED, UNDECIDED, WON
 from harness.compare.verdict.recommendations import Recommendation, find_main_recommendation, list_recommendations
 from harness.terminal.caveats import SPEEDUP, TIME
 from harness.terminal.summary import written
 
 LONGEST_LIST = 80  # a list of names with more characters is cut short
-MOST_WINNERS = 3  # the most winners that a sentence names, each with the settings at which it wins
+MOST_WINNERS = 4  # the most winners that a sentence names, each with the settings at which it wins
 EPOCHS = "stat/epochs_to_target"
 LESS_TAUGHT = "each sample teaches less"  # a lower statistical efficiency, in plain words
 # A clause that begins with one of these words gets a capital. Any other begins with a name, such as an algorithm's.
-_FIRST_WORDS = ("a run ", "in ", "more ", "no ", "nothing ", "on ", "one ", "runs ", "some ", "the ", "these ", "with ")
+_FIRST_WORDS = re.compile("(a run|in|more|no|nothing|on|one|runs|some|the|these|with|workers) ")
 
 
 def conclude(table: Table) -> str:
@@ -78,7 +79,7 @@ def make_sentence(clause: str) -> str:
     >>> make_sentence("one worker wins"), make_sentence("gossip wins")
     ('One worker wins.', 'gossip wins.')
     """
-    initial = clause[0].upper() if clause.startswith(_FIRST_WORDS) else clause[0]
+    initial = clause[0].upper() if _FIRST_WORDS.match(clause) else clause[0]
     return f"{initial}{clause[1:]}."
 
 
@@ -207,20 +208,19 @@ def _describe_more_workers(recommendation: Recommendation) -> str:
     contest = recommendation.contest
     best = recommendation.lines[0]
     method = _name_method(contest.design, best)
-    larger = []
-    for line in contest.lines:
-        if line.cell.num_workers > best.cell.num_workers and _name_method(contest.design, line) == method:
-            larger.append(line)
-    if not larger:
-        return f"the table has no row of {method} with more workers, which may be faster still"
-    if any(map(contest.has_stopped, larger)):
+    all_larger = [line for line in contest.lines if line.cell.num_workers > best.cell.num_workers]
+    if any(map(contest.has_stopped, all_larger)):
         return "some runs with more workers stopped too early to be ranked"
+    larger = [line for line in all_larger if _name_method(contest.design, line) == method]
+    if not larger:
+        return f"{method} may be faster still on more workers"
     finishers = [line for line in contest.finishers if id(line) in map(id, larger)]
     if not finishers:
         needed = max(best.cell.values(EPOCHS), default=math.inf)
         misses = [line for line in larger if line.missed_s and not line.cell.has_blown_up and not line.is_invalid]
         had_enough = any(min(line.cell.values("progress/epoch"), default=0) > needed for line in misses)
-        return f"more workers miss the target, since {LESS_TAUGHT}" if had_enough else "more workers have no result"
+        outcome = f"misses the target, since {LESS_TAUGHT}" if had_enough else "has no result"
+        return f"on more workers, {method} {outcome}"
     if contest.key != TARGET:
         return "more workers show no gain in throughput"
     reason = LESS_TAUGHT if _lacks_efficiency(finishers[0], best) else "the throughput grows too little"
@@ -239,30 +239,19 @@ def _lacks_efficiency(line: Line, best: Line) -> bool:
 
 
 def _describe_losers(recommendation: Recommendation) -> str:
-    """Return which methods lose to one worker, and how much longer the other beaten ones take at their best."""
+    """Return which methods lose to one worker even at their best; "" unless another one wins."""
     contest = recommendation.contest
-    design = contest.design
     best_by_method: dict[str, Line] = {}
     for line in contest.finishers:
-        best_by_method.setdefault(_name_method(design, line), line)
-    has_winner = judge_speedup(contest.finishers[0], contest.key) is None or recommendation.is_certain
-    slow_names = []
-    leads = {}
+        best_by_method.setdefault(_name_method(contest.design, line), line)
+    names = []
     for name, line in best_by_method.items():
-        against_baseline = judge_speedup(line, contest.key)
-        verdict = judge_lines(contest.finishers[0], line, contest.key)
-        if has_winner and against_baseline and against_baseline.outcome == LOST:
-            slow_names.append(name)
-        elif verdict.wins:
-            leads[name] = verdict.lead
-    clauses = []
-    if leads:
-        verb = "takes" if len(leads) == 1 else "take"
-        ratios = describe_ratios(list(leads.values()))
-        clauses.append(f"{list_names(list(leads))} {verb} {ratios} as long as {next(iter(best_by_method))}")
-    if slow_names:
-        clauses.append(f"{list_names(slow_names)} {'loses' if len(slow_names) == 1 else 'lose'} to {ONE_WORKER}")
-    return join_clauses(clauses)
+        verdict = judge_speedup(line, contest.key)
+        if verdict and verdict.outcome == LOST:
+            names.append(name)
+    if not names or not recommendation.is_certain:
+        return ""
+    return f"{list_names(names)} {'loses' if len(names) == 1 else 'lose'} to {ONE_WORKER}"
 
 
 def _describe_winners(recommendations: Sequence[Recommendation]) -> str:
@@ -276,7 +265,8 @@ def _describe_winners(recommendations: Sequence[Recommendation]) -> str:
         claim = _describe_winner(recommendation, names_workers=len(counts) > 1)
         regions.setdefault(claim, []).append(recommendation.contest)
     if len(regions) > MOST_WINNERS:
-        return f"the winner changes among the {len(contests)} cases tried"
+        names = [contests[0].design.name_factor(setting) for setting in list_varied_settings(contests)]
+        return f"the winner changes several times with {join_words(names)}"
     return join_clauses([f"{claim} {describe_region(region, contests)}" for claim, region in regions.items()])
 
 

@@ -6,6 +6,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from math import sqrt
 from pathlib import Path
+from statistics import fmean
 
 from harness.compare.ranking.best_baseline import TUNED
 from harness.compare.ranking.lines import TARGET, Line
@@ -23,11 +24,12 @@ from harness.compare.verdict.contests import KINDS, Contest
 from harness.compare.verdict.duels import THROUGHPUT, is_baseline_gone, judge_stopped_baseline
 from harness.compare.verdict.more_seeds import count_needed_seeds, plan_more_seeds
 from harness.compare.verdict.recommendations import find_main_recommendation, list_recommendations
-from harness.compare.verdict.repeating import repeat_sweep
+from harness.compare.verdict.repeating import list_target_overrides, repeat_sweep
 from harness.compare.verdict.undecided import Undecided
 from harness.environment.sizes import MOST_SEEDS
 from harness.records.trend import Trend
 from harness.settings.folders import shown
+from harness.target import LOSS
 from harness.terminal.calls import choose_wording
 from harness.terminal.commands import typed
 
@@ -99,24 +101,33 @@ def _doubt_seeds(contests: Sequence[Contest]) -> Iterator[Doubt]:
 
 
 def _doubt_final_loss(table: Table, kind: str) -> Iterator[Doubt]:
-    """Yield a doubt if the winner at a target that the table has chosen ends with a much higher loss than a rival."""
+    """Yield a doubt if the winner ends with a much higher training loss than a rival."""
     main = find_main_recommendation(table, kind)
     if main is None or main.contest.key != TARGET or not table.target.is_on_training_loss:
         return
     winner = main.lines[0]
-    losses = [(line.final_loss, line) for line in main.contest.lines if line.final_loss and not line.is_invalid]
-    if not winner.final_loss or not losses:
+    final_loss = _read_final_loss(winner)
+    rivals = [line for line in main.contest.lines if _read_final_loss(line) and not line.is_invalid]
+    if not final_loss or not rivals:
         return
-    lowest, best = min(losses, key=lambda pair: pair[0])
-    if lowest < 0 or winner.final_loss < FAR_ABOVE * lowest:
+    best = min(rivals, key=_read_final_loss)
+    lowest = _read_final_loss(best)
+    if lowest < 0 or final_loss < FAR_ABOVE * lowest:
         return
     names = name_row(main.contest, winner), name_row(main.contest, best)
-    sentence = f"{names[0]} ends with a loss of {winner.final_loss:.3g}, and {names[1]} with {lowest:.3g}"
-    level = f"{sqrt(lowest * winner.final_loss):.3g}"
+    sentence = f"{names[0]} ends with a loss of {final_loss:.3g}, and {names[1]} with {lowest:.3g}"
+    level = f"{sqrt(lowest * final_loss):.3g}"
     folder = os.path.commonpath([run.directory.absolute() for run in table.runs])
     command = f"{typed('compare')} {shlex.quote(shown(Path(folder)))} --target {level}"
     command = choose_wording(command, "compare", keywords=f"target={level}")
     yield Doubt(POOR_WINNER, "final loss", sentence, "compare them at a harder target", command)
+
+
+def _read_final_loss(line: Line) -> float:
+    """Return the mean training loss with which a cell's runs used up their budget; 0 if one has none."""
+    losses = line.cell.values(LOSS)
+    ends_at_target = any(run.config["budget"].get("until_target") for run in line.cell.runs)
+    return 0.0 if ends_at_target or len(losses) < len(line.cell.runs) else fmean(losses)
 
 
 def _doubt_missed_target(contests: Sequence[Contest]) -> Iterator[Doubt]:
@@ -160,12 +171,11 @@ def _advise_on_baseline(leader: Line) -> tuple[str, str, list[str]]:
         fix = "compare these runs where they were made, or copy their whole runs_dir"
         return "the baseline's curve is missing", fix, []
     trend = judge_stopped_baseline(leader)
-    target = leader.cell.first_run.target
+    metric = leader.cell.first_run.target.metric
     if trend == Trend.PROMISING:
         overrides = ["budget.epochs=null", "budget.until_target=true"]
-        if leader.cell.first_run.is_retargeted:
-            overrides.append(f"{target.setting}={target.level}")
         fix = f"repeat the runs with a larger budget, such as {' '.join(overrides)}"
+        overrides += list_target_overrides(leader.cell.first_run)
         return "the baseline stopped before the leader reached the target, so it has not lost", fix, overrides
     fix = "repeat the runs with baseline=tuned, for a better learning rate"
     overrides = ["baseline=tuned"]
@@ -173,9 +183,9 @@ def _advise_on_baseline(leader: Line) -> tuple[str, str, list[str]]:
         fix = "choose an easier target with twinclock compare --target"
         overrides = []
     if trend == Trend.SLOW:
-        sentence = f"the baseline's {target.metric} fell too slowly to say when it meets the target"
+        sentence = f"the baseline's {metric} fell too slowly to say when it meets the target"
         return sentence, fix if overrides else f"{fix}, or raise the budget", overrides
-    return f"the baseline's {target.metric} did not improve steadily in the second half of its run", fix, overrides
+    return f"the baseline's {metric} did not improve steadily in the second half of its run", fix, overrides
 
 
 def _list_runs(contests: Sequence[Contest]) -> list[Run]:

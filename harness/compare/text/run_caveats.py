@@ -1,12 +1,15 @@
 """Makes doubts of the caveats of a comparison's runs. Each is stated once, with the rows that have it."""
 
+import re
 from collections.abc import Iterator, Sequence
 
 from harness.compare.grouping.design import Design, order_value
+from harness.compare.ranking.best_baseline import TUNED
 from harness.compare.ranking.lines import Line
+from harness.compare.reading.run import Run
 from harness.compare.text.doubts import FEW_SEEDS, MINOR, MISSED_TARGET, UNFAIR_RATE, WRONG_TIME, Doubt
 from harness.compare.text.sentences import blank_details, counted, join_words
-from harness.compare.text.tuning import list_jobs, widen_tune_command
+from harness.compare.text.tuning import TUNE_RATES, list_jobs, widen_tune_command
 from harness.compare.verdict.repeating import repeat_sweep
 from harness.terminal.caveats import NO_EXCHANGE, Caveat
 from harness.terminal.speedup import FAIR
@@ -18,7 +21,8 @@ RANKS = {"unfair": UNFAIR_RATE, "noisy_target": FEW_SEEDS}
 RANKS |= dict.fromkeys((NO_EXCHANGE, "unsteady", "short_baseline", "no_baseline"), MISSED_TARGET)  # a missing result
 RANKS |= dict.fromkeys(("old_baseline", "machines", "autograd", "unpriced", "slow_data"), MINOR)
 RANKS |= dict.fromkeys(("uncompiled", "unlogged"), MINOR)
-OF_BUSY_MACHINE = ("disturbed", "disturbed_baseline", "speed_change")  # a new sweep times a disturbed baseline again
+OF_BUSY_MACHINE = ("disturbed", "disturbed_baseline", "speed_change", "doubt")  # new timings remove these kinds
+ONE_RATE = "workers that average their steps have the learning rate of one worker, which lowers their efficiency"
 LISTED = 3  # the most values of a setting by which rows are named
 
 
@@ -41,8 +45,10 @@ def describe_run_caveats(lines: Sequence[Line]) -> Iterator[Doubt]:
         doubt = Doubt(RANKS.get(caveat.kind, WRONG_TIME), LABELS.get(caveat.kind, caveat.traits.label), sentence)
         if caveat.fix.startswith(FAIR):
             command = widen_tune_command(caveat.fix.removeprefix(FAIR), list_jobs(first.cell.first_run, runs))
-            yield doubt._replace(rank=UNFAIR_RATE, fix="tune the rates for a fair comparison", command=command)
-        elif caveat.kind in OF_BUSY_MACHINE and (command := repeat_sweep(runs)):
+            # A run's own sentence quotes its efficiency against its own baseline, which its row may not have.
+            sentence = ONE_RATE if caveat.kind == "unfair" else sentence
+            yield Doubt(UNFAIR_RATE, doubt.label, sentence, TUNE_RATES, command)
+        elif caveat.kind in OF_BUSY_MACHINE and (command := _repeat_timings(runs, caveat)):
             yield doubt._replace(fix="repeat the sweep on an idle machine", command=command)
         else:
             yield doubt._replace(fix=caveat.fix)
@@ -54,6 +60,12 @@ def identify_caveat(caveat: Caveat) -> tuple[str, str]:
     if caveat.traits.mark or caveat.kind == "old_baseline":
         return caveat.kind, ""
     return caveat.kind, blank_details(caveat.sentence)
+
+
+def _repeat_timings(runs: Sequence[Run], caveat: Caveat) -> str:
+    """Return the command that repeats a sweep, with the kind of baseline that a caveat asks for unless it is tuned."""
+    is_tuned = any(run.summary.get(TUNED) for run in runs)
+    return repeat_sweep(runs, [] if is_tuned else re.findall(r"baseline=\w+", caveat.fix))
 
 
 def _name_rows(affected: Sequence[Line], lines: Sequence[Line], design: Design) -> str:

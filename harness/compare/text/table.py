@@ -22,7 +22,7 @@ from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped
 from harness.compare.text.answer import headlines
 from harness.compare.text.caveats import caveats
-from harness.compare.text.columns import EPOCH_TIME, HEADERS, LOSS, SPEEDUP_ERRORS, TAKEN_AT, lay_out_ranking
+from harness.compare.text.columns import EPOCH_TIME, HEADERS, LOSS, SPEEDUP_ERRORS, lay_out_ranking
 from harness.compare.text.deciding import list_urgent_races
 from harness.compare.text.error_tables import KEYS, LINE_LABEL, lay_out_causes, lay_out_errors
 from harness.compare.text.partners import alone, versions
@@ -41,9 +41,8 @@ SPARE = {  # columns to leave out on a narrow terminal, before names are wrapped
     "losses": (LOSS,),
     "times per epoch": (EPOCH_TIME,),
     "errors of speedups": tuple(SPEEDUP_ERRORS.values()),
-    "values at which speedups are taken": (TAKEN_AT,),
 }
-WINNERS = "the winner under each condition, and its lead over the next"
+WINNERS = "the winner of each case, and its lead over the next"
 
 
 def show(runs: Sequence[Run], skipped: Sequence[Skipped], console: Console, metrics: Sequence[str] = ()) -> None:

@@ -41,6 +41,14 @@ def command(cell: Cell, settings: Sequence[str], seeds: Sequence[int] = ()) -> s
     return _format_command(arguments, folder)
 
 
+def list_target_overrides(run: Run) -> list[str]:
+    """Return the overrides that give a run's command the target of its table; [] if it has that target."""
+    if not run.has_new_target:
+        return []
+    target = run.target
+    return [f"target.metric={target.metric}", f"target.value={target.level}", f"target.mode={target.mode}"]
+
+
 def list_sweep_commands(runs: Sequence[Run]) -> list[str]:
     """Return the command of each sweep to which some runs belong, quoted for a shell."""
     from harness.settings.defaults import SWEEP_FILE  # noqa: PLC0415 - imports Hydra

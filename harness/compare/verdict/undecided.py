@@ -14,7 +14,7 @@ from harness.compare.ranking.lines import EPOCH, TARGET, Line
 from harness.compare.reading.run import Run
 from harness.compare.reading.settings import depends_on_length, training
 from harness.compare.verdict.durations import read_durations_s
-from harness.compare.verdict.repeating import command
+from harness.compare.verdict.repeating import command, list_target_overrides
 from harness.target import GIVEN_UP
 
 MARGIN = 1.2  # the deciding run's budget as a multiple of the leader's time, since real times vary
@@ -54,10 +54,7 @@ class Undecided:
             budget = {"seconds": _round_up(self.budget_s), "until_target": "true"}
         else:
             budget = {"epochs": _round_up(self.budget_s / min(cell.values(EPOCH)))}  # `EPOCH` is the time per epoch
-        settings = []
-        if cell.first_run.is_retargeted or cell.first_run.has_chosen_target:  # the runs' own command lacks this target
-            target = cell.first_run.target
-            settings += [f"target.metric={target.metric}", f"target.value={target.level}", f"target.mode={target.mode}"]
+        settings = list_target_overrides(cell.first_run)
         for name in LIMITS:  # lift the other limits, which could end the run too early again
             if name not in budget and config.get("budget", {}).get(name) is not None:
                 settings.append(f"budget.{name}=null")

@@ -69,6 +69,12 @@ def write_problems(folder):
             write_trained(folder / f"{name}{width}", name, curve(needs), config={"problem": {"width": width}})
 
 
+def write_unfair_rates(folder):
+    write_networks(folder)
+    for file in folder.glob("*/summary.json"):
+        add_caveats(file.parent, [Caveat("unfair", 20 * "word ", f"{FAIR}twinclock tune")])
+
+
 def write_all_warnings(folder):
     write_workers(folder)
     for file in folder.glob("*/summary.json"):
@@ -106,7 +112,7 @@ def test_both_clocks_get_the_choice_the_error_and_one_command(tmp_path, monkeypa
     assert (
         "conclusion On numa2, use hogwild, parameter_server or gossip on 2 workers: "
         "they are 1.8x to 1.9x as fast as one worker, whose rate is not tuned. "
-        "all_reduce and federated take 1.4x to 1.9x as long as hogwild, and fsdp and pipeline lose to one worker. "
+        "fsdp and pipeline lose to one worker. "
         "The simulator gives the same order. The simulated speedups are off by 20% in the median. "
         "doubt One seed cannot separate hogwild from parameter_server and gossip. Run about 5 seeds in all: "
         f"next {typed('run')} -m "
@@ -129,7 +135,7 @@ def test_more_workers_that_miss_the_target_with_enough_samples_lack_efficiency(t
     study = Study(tmp_path)
     study.add("ddp", 0.25, workers=4)
     study.add("ddp", 0.2, needs=40, workers=8)
-    assert study.conclude().endswith("More workers miss the target, since each sample teaches less.")
+    assert study.conclude().endswith("On more workers, ddp misses the target, since each sample teaches less.")
 
 
 def test_a_noisy_leader_is_named_beside_a_slower_method_that_clearly_beats_one_worker(tmp_path):
@@ -202,6 +208,12 @@ def test_a_sweep_over_networks_says_where_the_winner_changes(tmp_path):
     )
 
 
+def test_the_doubt_about_unfair_rates_leaves_room_for_workers_and_networks(tmp_path, capsys):
+    write_unfair_rates(tmp_path)
+    ending = read_ending(tmp_path, capsys)
+    assert "on more workers" in ending and "One worker wins at bandwidth=100 kB/s" in ending, ending
+
+
 def test_the_best_number_of_workers_is_named_where_it_changes_with_the_network(tmp_path):
     study = Study(tmp_path)
     for bandwidth, workers, epoch_s in ((1e6, 2, 0.5), (1e6, 8, 2), (1e9, 2, 0.5), (1e9, 8, 0.13)):
@@ -222,7 +234,23 @@ def test_more_workers_of_another_algorithm_say_nothing_about_the_winner(tmp_path
     study = Study(tmp_path)
     for name, workers, epoch_s in (("ddp", 2, 0.5), ("ddp", 4, 0.3), ("gossip", 2, 0.6), ("gossip", 8, 0.4)):
         study.add(name, epoch_s, workers=workers)
-    assert "The table has no row of ddp with more workers" in study.conclude()
+    assert "ddp may be faster still on more workers" in study.conclude()
+
+
+def test_more_workers_of_another_algorithm_that_stopped_too_early_have_not_lost(tmp_path):
+    study = Study(tmp_path)
+    study.add("ddp", 0.5, workers=2)
+    study.add("ddp", 0.9, workers=8)
+    study.add("gossip", 0.02, needs=40, workers=8)
+    assert study.conclude().endswith("Some runs with more workers stopped too early to be ranked.")
+
+
+def test_a_narrow_ranking_keeps_the_value_at_which_a_speedup_is_taken(tmp_path, capsys):
+    study = Study(tmp_path)
+    study.add("ddp", 0.5, typed={"a_setting_with_a_long_name": 1})
+    study.add("gossip", 0.02, needs=40, typed={"another_setting_with_a_long_name": 2})
+    print_ending(tmp_path)
+    assert "taken at" in capsys.readouterr().out
 
 
 def test_a_row_with_one_worker_does_not_hide_that_nothing_beats_it(tmp_path):
@@ -295,13 +323,13 @@ def test_a_wrong_time_goes_before_an_unfair_rate_and_that_before_the_seeds(tmp_p
     assert "next        observe them\ndetails     2 more doubts: " in read_ending(tmp_path, capsys)
 
 
-def test_a_winner_that_ends_far_above_the_best_loss_gets_a_harder_target(tmp_path, capsys):
-    none = Target(None)
+@pytest.mark.parametrize("level", [None, 0.7])
+def test_a_winner_that_ends_far_above_the_best_loss_gets_a_harder_target(tmp_path, capsys, level):
     for name, epoch_s, final in (("quick", 0.01, 0.6), ("thorough", 1.0, 0.15)):
         rows = curve(2, epoch_s)
         for row in rows:
             row["train/loss"] = final + (2 - final) / (1 + row["progress/epoch"]) ** 4
-        write_trained(tmp_path / name, name, rows, target=none)
+        write_trained(tmp_path / name, name, rows, target=Target(level))
     ending = read_ending(tmp_path, capsys)
     assert "use quick on" in ending and "quick ends with a loss of 0.6, and thorough with 0.15." in ending
     assert f"next        {typed('compare')} {tmp_path} --target 0.3\n" in ending

@@ -37,8 +37,7 @@ def test_the_first_panels_are_over_the_swept_number(study):
 def test_the_conclusion_names_the_optimum_and_what_limits_each_side(study):
     add_periods(study, luck=(0.99, 1.0, 1 / 0.99))
     assert study.conclude() == (
-        "On sim_numa2, use local(period=8) on 4 workers: it is 4.00x as fast as one worker, whose rate is not tuned.\n"
-        "local(period=64) and local(period=1) take 3.00x to 4.00x as long as local(period=8)."
+        "On sim_numa2, use local(period=8) on 4 workers: it is 4.00x as fast as one worker, whose rate is not tuned."
     )
     assert study.list_limits() == [
         "At period=1, local spends 75% of its workers' time communicating.",
@@ -71,7 +70,7 @@ def test_an_algorithm_without_the_setting_is_a_rival_and_a_level_line(study):
     study.add("ddp", 0.5)
     for period, epoch_s in ((1, 1.0), (4, 0.4), (16, 0.25)):
         study.add("local", epoch_s, typed={"period": period})
-    assert re.search(r"use local\(period=16\).*\n.*ddp and local\(period=1\) take 1.60x to 4.00x", study.conclude())
+    assert "use local(period=16) on" in study.conclude() and re.search("^3 ddp ", repr(study.compare()), re.M)
     assert study.draw_first()[1]["ddp"] == {1: 2, 16: 2}
 
 

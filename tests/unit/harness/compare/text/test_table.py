@@ -85,10 +85,9 @@ def test_the_first_lines_name_the_fastest_runs_and_ranks_ascend(tmp_path):
         write_timed(tmp_path, "real", name, real_s)
         write_timed(tmp_path, "simulated", name, simulated_s)
     text = printed(tmp_path)
-    _, *conclusion, real, simulated, verdict = text.strip().splitlines()[:8]
+    _, *conclusion, real, simulated, verdict = text.strip().splitlines()[:7]
     assert conclusion == [
         "conclusion: On numa2, use a on 2 workers: it reaches the target in 1 s.",
-        "            b and c take 2.0x to 3.0x as long as a.",
         "            The simulator misses that b beats c.",
         "            The simulated times are off by 20% in the median.",
     ]

@@ -75,6 +75,14 @@ def test_the_command_replaces_the_advice_on_rates_of_the_jobs_that_it_tunes(tmp_
     assert (rose.fix in warning) == keeps_fix
 
 
+def test_advice_on_the_rate_of_one_job_becomes_a_tuning_of_the_sweep(tmp_path):
+    rose = Caveat("unsteady", "train/loss rose", "try algorithm.learning_rate=0.025")
+    write_job(tmp_path, 0, "algorithm=ddp hardware.num_workers=4")
+    write_job(tmp_path, 1, "algorithm=hogwild hardware.num_workers=4", rose)
+    (warning,) = list_warnings(tmp_path)
+    assert warning.endswith(f"{FAIR}twinclock tune algorithm=ddp,hogwild hardware.num_workers=4")
+
+
 @pytest.mark.parametrize("key", ["algorithm.learning_rate", "problem.minibatch_learning_rate"])
 def test_a_joined_command_keeps_its_folders_and_lists_and_leaves_the_rate_to_the_tuning(key):
     start = ["twinclock", "tune", "--config-dir=my study", "~target.loss", "seed=3"]
