@@ -143,15 +143,15 @@ def _describe_choice(table: Table, recommendation: Recommendation) -> str:
         return f"{choice}: {_describe_results(table, lines)}{marks}"
     if any(map(recommendation.beats_baseline, lines)):
         speedups = _describe_speedups(lines, contest.key)
-        return f"{choice}: {'it is' if len(lines) == 1 else 'they are'} {speedups} as fast as {rival}{marks}"
-    speedup = _describe_speedups([best], contest.key)
+        return f"{choice}: {'it is' if len(lines) == 1 else 'they are'} {speedups}{marks} as fast as {rival}"
+    speedup = _describe_speedups([best], contest.key) + marks
     # A slower cell may still beat its own baseline, if that is slower too. One that stopped early may yet win.
     if contest.races or any(map(recommendation.beats_baseline, contest.finishers)):
-        return f"the fastest so far, {leader}, has {speedup} the speed of {rival}{marks}"
+        return f"the fastest so far, {leader}, has {speedup} the speed of {rival}"
     if verdict.outcome == UNDECIDED and verdict.lead.value > 1:
-        return f"{leader} has {speedup} the speed of {rival}, but these runs do not confirm that it is faster{marks}"
+        return f"{leader} has {speedup} the speed of {rival}, but these runs do not confirm that it is faster"
     beats = "beats" if verdict.outcome == LOST else "clearly beats"
-    return f"nothing {beats} {rival}: {leader} has {speedup} its speed{marks}"
+    return f"nothing {beats} {rival}: {leader} has {speedup} its speed"
 
 
 def _has_tuned_baseline(table: Table, line: Line) -> bool:

@@ -292,7 +292,9 @@ def test_a_disturbed_sweep_gets_its_own_command(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     Study(tmp_path).add("ddp", 0.5, perf__disturbed_frac=0.5)
     save_sweep(tmp_path, ["-m", "algorithm=ddp"], [])
-    assert f"idle machine:\nnext        {typed('run')} -m algorithm=ddp\n" in read_ending(tmp_path, capsys)
+    ending = read_ending(tmp_path, capsys)
+    assert "x (disturbed) as fast as one worker" in ending
+    assert f"idle machine:\nnext        {typed('run')} -m algorithm=ddp\n" in ending
 
 
 def test_a_stalled_baseline_gets_the_sweep_with_a_tuned_one(tmp_path, monkeypatch, capsys):
