@@ -6,8 +6,6 @@ from collections.abc import Iterator, Sequence
 from harness.commands.tune.answer import Contest, Measured, why_not
 from harness.commands.tune.efficiency import explain_efficiencies
 from harness.commands.tune.scaling import Scaling
-from harness.compare.text.sentences import describe_interval, describe_ratio
-from harness.compare.verdict.judge import TIED, UNDECIDED
 from harness.runner.program.timed_as import describe_sources
 from harness.runner.setup import Setup
 from harness.terminal.numbers import format_ratio, seconds, written
@@ -37,12 +35,9 @@ def name_problem(contest: Contest) -> str:
 
 
 def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[str, str]]:
-    """Yield the answer, as pairs of a label and a sentence."""
-    best = contest.rows[0]
+    """Yield what only a tuning says about its ranking, as pairs of a label and a sentence."""
     baseline = contest.baseline
     yield from _describe_conditions(contest.setup)
-    if best.summaries or baseline:
-        yield "fastest", _describe_fastest(contest)
     if baseline is None:
         yield "baseline", f"none, so there is no speedup: {why_not(contest.sequential)}"
     else:
@@ -106,34 +101,6 @@ def predictions(contest: Contest, scalings: Sequence[Scaling]) -> list[Cells]:
             cells["stat. efficiency"] = format_factor(entry["statistical_efficiency"])
             rows.append(cells)
     return rows
-
-
-def _describe_fastest(contest: Contest) -> str:
-    """Return a sentence that names the faster of the best row and the baseline, and its lead over the other."""
-    best = contest.rows[0]
-    baseline = contest.baseline
-    held_text = f"held the target with {len(best.summaries)} of {len(best.winner.runs)} seeds"
-    if baseline and contest.fastest is baseline:
-        won = f"the sequential baseline, {format_time(contest, baseline.mean().value)}"
-        if best.is_whole:
-            return f"{won}: {_describe_lead(baseline, best, str(best.winner.row))}"
-        return f"{won}: {best.winner.row} {held_text}" if best.summaries else won
-    lead = f": {_describe_lead(best, baseline, 'the tuned baseline')}" if baseline else ""
-    doubt = "" if best.is_whole else f", but it {held_text}"
-    return f"{best.winner.row}, {format_time(contest, best.mean().value)}{lead}{doubt}"
-
-
-def _describe_lead(first: Measured, second: Measured, name: str) -> str:
-    """Return how much faster `first` is than `second`, which the text calls `name`, and whether that is a win."""
-    verdict = first.judge_against(second)
-    lead = verdict.lead if verdict else second.over(first)
-    phrase = f"{describe_ratio(lead)} as fast as {name}"
-    if verdict and lead.is_known:
-        phrase += f" ({describe_interval(lead, verdict.has_one_seed)})"
-    outcome = first.rate_against(second)
-    if outcome in (TIED, UNDECIDED):
-        phrase += ", which is a tie" if outcome == TIED else ", which is undecided"
-    return phrase
 
 
 def _describe_missed_seeds(baseline: Measured) -> str:

@@ -25,7 +25,7 @@ from harness.compare.ranking.rows import Table
 from harness.compare.reports import report
 from harness.compare.reports.export import Captioned, write_drawn
 from harness.compare.reports.html_tables import show_ranking
-from harness.compare.text.answer import headlines, summarize
+from harness.compare.text.answer import list_details, summarize
 from harness.compare.text.caveats import list_notes
 from harness.compare.text.grids import lay_out_grid
 from harness.compare.text.sentences import join_words
@@ -93,10 +93,8 @@ def _group_by_problem(answers: Sequence[Answered]) -> list[list[Answered]]:
 
 
 def _list_details(table: Table | None, panels: Mapping[str, Captioned]) -> list[tuple[str, str]]:
-    """Return the verdict on the simulator if both clocks were tuned, and the caveats of the panels."""
-    details = []
-    if table and table.on("real") and table.on("simulated"):
-        details += [(label, text) for label, text in headlines(table) if label == "simulator"]
+    """Return the details of a comparison, and the caveats of the panels."""
+    details = list_details(table) if table else []
     for _, figure in panels.values():
         details += [("figures", doubt) for doubt in get_doubts(figure)]
     return list(dict.fromkeys(details))

@@ -106,8 +106,7 @@ def test_the_answer_of_a_tuning_has_a_winning_baseline_a_wide_interval_and_the_c
     baseline = make_winner(tmp_path / "baseline", sequential, [curve(4, epoch_s=0.25)] * 2, (BATCH, 64))
     contest = Contest([baseline, make_winner(tmp_path / "row", row, [curve(1), curve(4)])])
     said = dict(lines.sentences(contest, []))
-    assert said["fastest"].startswith("the sequential baseline, 1 virtual s: 2.0x as fast as all_reduce")
-    assert said["fastest"].endswith("which is undecided")
+    assert contest.fastest is contest.baseline and said["baseline"].startswith("sequential, batch_size=64")
     assert said["efficiency"].startswith("2.00 for all_reduce") and "larger batch, 64" in said["efficiency"]
     (cells,) = tuning_table.table(contest)
     assert " to " in cells["95% interval"] and " to " in cells["its interval"]
