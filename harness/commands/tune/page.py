@@ -26,6 +26,7 @@ from harness.compare.reports import report
 from harness.compare.reports.export import Captioned, write_drawn
 from harness.compare.reports.html_tables import show_ranking
 from harness.compare.text.answer import list_details, summarize
+from harness.compare.text.brief import NO_RESULT
 from harness.compare.text.caveats import list_notes
 from harness.compare.text.grids import lay_out_grid
 from harness.compare.text.sentences import join_words
@@ -57,7 +58,7 @@ def page(answers: Sequence[Answered], folder: Path | None = None) -> str:
             body += report.show_sentences([*summarize(table), *notes, *list_notes(table)])
             body.append(report.fold_ranking(table))
         else:
-            body += report.show_sentences(notes)
+            body += report.show_sentences([("conclusion", NO_RESULT), *notes])
         doubts = list_tuning_doubts(contests, [table] if table else [], folder)
         body += report.show_sentences([(doubt.label, doubt.text) for doubt in doubts], "caveats")
         panels = draw_panels(table)
@@ -111,7 +112,8 @@ def _render_details(contest: Contest, scalings: Sequence[Scaling], clock: str) -
     if contest.baseline and would_follow_recipe(contest.setup):
         command = escape(format_command(contest.rows[0].winner.row))
         offer = [f"<p>For fair defaults on any number of workers, measure a recipe: <code>{command}</code></p>"]
-    yield report.fold(f"commands{clock}", ["<ol>", *items, "</ol>", *offer])
+    if items or offer:
+        yield report.fold(f"commands{clock}", ["<ol>", *items, "</ol>", *offer])
 
 
 def _caption_figures(answers: Sequence[Answered]) -> dict[str, Captioned]:

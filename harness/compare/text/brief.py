@@ -23,6 +23,7 @@ WIDTH = 120  # the width in characters, if the output is not a terminal
 LABEL_WIDTH = 12
 MOST_SENTENCES = 4  # of the conclusion
 MOST_WORDS = 78  # of the conclusion and the doubt
+NO_RESULT = "No row has a result."  # the conclusion of a tuning that has no table
 LEFT_OUT_FIRST = ("order", "losers", "simulated", "workers", "settings", "error")  # topics of `conclusion.py`
 
 
@@ -79,7 +80,7 @@ def _conclude_tables(ranked: Sequence[Table], room: int) -> list[str]:
     for table in ranked:
         for text in list(_list_sentences(table).values())[:1]:
             firsts.append(f"{table.problem}: {text}")
-    sentences = firsts
+    sentences = firsts or [NO_RESULT]
     for count in reversed(range(1, len(firsts))):
         if not _is_brief(sentences, room):
             rest = counted(len(firsts) - count, "more table")

@@ -18,7 +18,7 @@ from harness.compare.text.placements import describe_placements
 from harness.compare.text.run_caveats import describe_run_caveats
 from harness.compare.text.sentences import counted, join_words, rough_sentence
 from harness.compare.text.simulator import advise_on_other_machines, list_true_twins, needs_calibration
-from harness.compare.text.tuning import TUNE_RATES, find_tune_command
+from harness.compare.text.tuning import find_tune_command
 from harness.compare.verdict.repeating import list_target_overrides, repeat_sweep
 from harness.records.time_scale import TIMINGS
 from harness.target import EARLIER_RULE
@@ -60,10 +60,10 @@ def _advise_tuning(doubts: Sequence[Doubt], command: str) -> list[Doubt]:
     for doubt in doubts:
         if RATE not in doubt.fix:
             advised.append(doubt)
-        elif any(earlier.fix == TUNE_RATES for earlier in advised):
+        elif any(earlier.command == command for earlier in advised):
             advised.append(doubt._replace(fix=""))
         else:
-            advised.append(doubt._replace(fix=TUNE_RATES, command=command))
+            advised.append(doubt._replace(fix="tune the rates", command=command))
     return advised
 
 

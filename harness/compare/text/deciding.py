@@ -25,7 +25,7 @@ from harness.compare.verdict.duels import THROUGHPUT, is_baseline_gone, judge_st
 from harness.compare.verdict.more_seeds import count_needed_seeds, plan_more_seeds
 from harness.compare.verdict.recommendations import find_main_recommendation, list_recommendations
 from harness.compare.verdict.repeating import list_target_overrides, repeat_sweep
-from harness.compare.verdict.undecided import Undecided
+from harness.compare.verdict.undecided import Undecided, lift_limits
 from harness.environment.sizes import MOST_SEEDS
 from harness.records.trend import Trend
 from harness.settings.folders import shown
@@ -36,6 +36,7 @@ from harness.terminal.commands import typed
 LABEL = "to decide"
 COMMANDS = 3  # the most commands for longer runs per clock; the notes below the tables list the others
 FAR_ABOVE = 1.5  # a final loss is far above another from this factor on
+NEGLIGIBLE = 0.01  # losses below this fraction of the target are all equally good
 _BUDGET_OVERRIDE = re.compile(r"\b(?:budget|problem|target)\.\w+=[^\s,;]+")  # advice is stored only as text
 
 
@@ -107,19 +108,25 @@ def _doubt_final_loss(table: Table, kind: str) -> Iterator[Doubt]:
         return
     winner = main.lines[0]
     final_loss = _read_final_loss(winner)
-    rivals = [line for line in main.contest.lines if _read_final_loss(line) and not line.is_invalid]
+    rivals = []
+    for line in main.contest.lines:
+        if _read_final_loss(line) and not line.is_invalid and _count_epochs(line) < FAR_ABOVE * _count_epochs(winner):
+            rivals.append(line)  # a much longer training may end lower for that reason alone
     if not final_loss or not rivals:
         return
     best = min(rivals, key=_read_final_loss)
     lowest = _read_final_loss(best)
     if lowest < 0 or final_loss < FAR_ABOVE * lowest:
         return
+    level = float(f"{sqrt(lowest * final_loss):.3g}")
+    assert table.target.level is not None
+    if not NEGLIGIBLE * table.target.level < level < table.target.level:  # the new target must be harder, and matter
+        return
     names = name_row(main.contest, winner), name_row(main.contest, best)
     sentence = f"{names[0]} ends with a loss of {final_loss:.3g}, and {names[1]} with {lowest:.3g}"
-    level = f"{sqrt(lowest * final_loss):.3g}"
     folder = os.path.commonpath([run.directory.absolute() for run in table.runs])
-    command = f"{typed('compare')} {shlex.quote(shown(Path(folder)))} --target {level}"
-    command = choose_wording(command, "compare", keywords=f"target={level}")
+    command = f"{typed('compare')} {shlex.quote(shown(Path(folder)))} --target {level:g}"
+    command = choose_wording(command, "compare", keywords=f"target={level:g}")
     yield Doubt(POOR_WINNER, "final loss", sentence, "compare them at a harder target", command)
 
 
@@ -128,6 +135,10 @@ def _read_final_loss(line: Line) -> float:
     losses = line.cell.values(LOSS)
     ends_at_target = any(run.config["budget"].get("until_target") for run in line.cell.runs)
     return 0.0 if ends_at_target or len(losses) < len(line.cell.runs) else fmean(losses)
+
+
+def _count_epochs(line: Line) -> float:
+    return max(line.cell.values("progress/epoch"), default=0.0)
 
 
 def _doubt_missed_target(contests: Sequence[Contest]) -> Iterator[Doubt]:
@@ -140,7 +151,7 @@ def _doubt_missed_target(contests: Sequence[Contest]) -> Iterator[Doubt]:
             sentence, _, fix = advice.partition(": ")
             sentence = f"with {name_row(contest, contest.lines[0])}, {sentence}"
             overrides = _BUDGET_OVERRIDE.findall(fix)
-            command = repeat_sweep(_list_runs(contests), overrides) if "budget." in "".join(overrides) else ""
+            command = repeat_sweep(_list_runs(contests), overrides) if "budget.epochs=" in fix else ""
             yield Doubt(MISSED_TARGET, "missed", sentence, "train for longer" if command else fix, command)
             return
 
@@ -173,9 +184,10 @@ def _advise_on_baseline(leader: Line) -> tuple[str, str, list[str]]:
     trend = judge_stopped_baseline(leader)
     metric = leader.cell.first_run.target.metric
     if trend == Trend.PROMISING:
-        overrides = ["budget.epochs=null", "budget.until_target=true"]
+        run = leader.cell.first_run
+        overrides = [*lift_limits(run), "budget.until_target=true"]
         fix = f"repeat the runs with a larger budget, such as {' '.join(overrides)}"
-        overrides += list_target_overrides(leader.cell.first_run)
+        overrides += list_target_overrides(run)
         return "the baseline stopped before the leader reached the target, so it has not lost", fix, overrides
     fix = "repeat the runs with baseline=tuned, for a better learning rate"
     overrides = ["baseline=tuned"]

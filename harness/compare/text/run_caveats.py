@@ -9,7 +9,7 @@ from harness.compare.ranking.lines import Line
 from harness.compare.reading.run import Run
 from harness.compare.text.doubts import FEW_SEEDS, MINOR, MISSED_TARGET, UNFAIR_RATE, WRONG_TIME, Doubt
 from harness.compare.text.sentences import blank_details, counted, join_words
-from harness.compare.text.tuning import TUNE_RATES, list_jobs, widen_tune_command
+from harness.compare.text.tuning import list_jobs, widen_tune_command
 from harness.compare.verdict.repeating import repeat_sweep
 from harness.terminal.caveats import NO_EXCHANGE, Caveat
 from harness.terminal.speedup import FAIR
@@ -47,9 +47,10 @@ def describe_run_caveats(lines: Sequence[Line]) -> Iterator[Doubt]:
             command = widen_tune_command(caveat.fix.removeprefix(FAIR), list_jobs(first.cell.first_run, runs))
             # A run's own sentence quotes its efficiency against its own baseline, which its row may not have.
             sentence = ONE_RATE if caveat.kind == "unfair" else sentence
-            yield Doubt(UNFAIR_RATE, doubt.label, sentence, TUNE_RATES, command)
+            yield Doubt(UNFAIR_RATE, doubt.label, sentence, "tune the rates for a fair comparison", command)
         elif caveat.kind in OF_BUSY_MACHINE and (command := _repeat_timings(runs, caveat)):
-            yield doubt._replace(fix="repeat the sweep on an idle machine", command=command)
+            fix = caveat.fix if caveat.kind == "doubt" else "repeat the sweep on an idle machine"
+            yield doubt._replace(fix=fix, command=command)
         else:
             yield doubt._replace(fix=caveat.fix)
 

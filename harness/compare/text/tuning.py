@@ -12,12 +12,12 @@ from harness.compare.verdict.repeating import read_hydra_command
 from harness.terminal.calls import CHOSEN_BY_TUNING, reword_commands
 
 COMMAND = "speedup/tune_command"  # the key in `summary.json` of the command that tunes one run
-TUNE_RATES = "tune the rates for a fair comparison"
 
 
 def find_tune_command(runs: Sequence[Run]) -> str:
     """Return the command that tunes some runs, or the call in Python; "" unless they are the jobs of one sweep."""
-    tunable = [run for run in runs if COMMAND in run.summary]
+    # A stored command has the run's own target, and not one that `compare --target` has set.
+    tunable = [run for run in runs if COMMAND in run.summary and (run.has_chosen_target or not run.is_retargeted)]
     jobs = list_jobs(tunable[0], runs) if tunable else []
     if not jobs or len(jobs) < len(runs):
         return ""

@@ -5,7 +5,7 @@ target of any seed, of the leader or of the stopped cell. A run that must know i
 gets that budget in epochs. A run that blew up or was given up has lost.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from decimal import ROUND_CEILING, Context
 
@@ -49,15 +49,12 @@ class Undecided:
     def settings(self) -> list[str]:
         """The settings with which the cell's runs last until the target, or longer than any run of the leader."""
         cell = self.line.cell
-        config = cell.first_run.config
         if _can_end_early(cell.first_run):
             budget = {"seconds": _round_up(self.budget_s), "until_target": "true"}
         else:
             budget = {"epochs": _round_up(self.budget_s / min(cell.values(EPOCH)))}  # `EPOCH` is the time per epoch
         settings = list_target_overrides(cell.first_run)
-        for name in LIMITS:  # lift the other limits, which could end the run too early again
-            if name not in budget and config.get("budget", {}).get(name) is not None:
-                settings.append(f"budget.{name}=null")
+        settings += lift_limits(cell.first_run, kept=budget)  # other limits could end the run too early again
         for name, value in budget.items():
             settings.append(f"budget.{name}={value}")
         return settings
@@ -66,6 +63,12 @@ class Undecided:
     def command(self) -> str:
         """The command that repeats all seeds of the cell with `settings`; "" if its command was not recorded."""
         return command(self.line.cell, self.settings)
+
+
+def lift_limits(run: Run, kept: Collection[str] = ()) -> list[str]:
+    """Return the overrides that remove the limits of a run's budget, except those named in `kept`."""
+    budget = run.config.get("budget", {})
+    return [f"budget.{name}=null" for name in LIMITS if name not in kept and budget.get(name) is not None]
 
 
 def undecided(lines: Sequence[Line]) -> list[Undecided]:

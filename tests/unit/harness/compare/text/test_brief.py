@@ -335,3 +335,27 @@ def test_a_winner_that_ends_far_above_the_best_loss_gets_a_harder_target(tmp_pat
     ending = read_ending(tmp_path, capsys)
     assert "use quick on" in ending and "quick ends with a loss of 0.6, and thorough with 0.15." in ending
     assert f"next        {typed('compare')} {tmp_path} --target 0.3\n" in ending
+
+
+def write_final_loss(folder, name, epoch_s, final, target, epochs=10):
+    """Write a run whose loss falls quickly from 2 to `final`."""
+    history = curve(2, epoch_s, epochs)
+    for row in history:
+        row["train/loss"] = final + (2 - final) / (1 + row["progress/epoch"]) ** 12
+    write_trained(folder / name, name, history, target=Target(target))
+
+
+@pytest.mark.parametrize(("losses", "epochs"), [((2e-5, 1e-5), 10), ((0.6, 0.15), 30), ((0.6, 0.5), 10)])
+def test_a_lower_final_loss_is_no_doubt_if_negligible_or_close_or_after_more_epochs(tmp_path, capsys, losses, epochs):
+    write_final_loss(tmp_path, "quick", 0.01, losses[0], target=0.7)
+    write_final_loss(tmp_path, "thorough", 1.0, losses[1], target=0.7, epochs=epochs)
+    ending = read_ending(tmp_path, capsys)
+    assert "use quick on" in ending and "ends with a loss" not in ending
+
+
+def test_a_baseline_that_stopped_too_early_gets_the_sweep_without_any_limit(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    baseline = write_baseline(tmp_path, "sgd", curve(15, epoch_s=0.01))
+    write_trained(tmp_path / "job", "ddp", curve(2), baseline, config={"budget": {"epochs": None, "steps": 8}})
+    save_sweep(tmp_path, ["-m", "budget.steps=8"], [])
+    assert f"{typed('run')} -m budget.steps=null budget.until_target=true\n" in read_ending(tmp_path, capsys)

@@ -80,7 +80,7 @@ def test_advice_on_the_rate_of_one_job_becomes_a_tuning_of_the_sweep(tmp_path):
     write_job(tmp_path, 0, "algorithm=ddp hardware.num_workers=4")
     write_job(tmp_path, 1, "algorithm=hogwild hardware.num_workers=4", rose)
     (warning,) = list_warnings(tmp_path)
-    assert warning.endswith(f"{FAIR}twinclock tune algorithm=ddp,hogwild hardware.num_workers=4")
+    assert warning.endswith("tune the rates: twinclock tune algorithm=ddp,hogwild hardware.num_workers=4")
 
 
 @pytest.mark.parametrize("key", ["algorithm.learning_rate", "problem.minibatch_learning_rate"])
