@@ -38,10 +38,10 @@ def describe_run_caveats(lines: Sequence[Line]) -> Iterator[Doubt]:
         first, caveat = max(group, key=lambda pair: FAIR in pair[1].fix)  # an earlier release's job may lack a command
         affected = {id(line): line for line, _ in group}  # each line once, even if it has the caveat several times
         rows = _name_rows(list(affected.values()), lines, design)
-        if any(other.sentence != caveat.sentence for _, other in group):
-            rows += ", for example"
         is_of_table = caveat.kind in ("speed_change", "machines")  # these concern the whole table, so name no rows
         sentence = caveat.sentence if is_of_table else f"in {rows}, {caveat.sentence}"
+        if not is_of_table and any(other.sentence != caveat.sentence for _, other in group):
+            sentence += " (these figures are from one run)"
         doubt = Doubt(RANKS.get(caveat.kind, WRONG_TIME), LABELS.get(caveat.kind, caveat.traits.label), sentence)
         if caveat.fix.startswith(FAIR):
             command = widen_tune_command(caveat.fix.removeprefix(FAIR), list_jobs(first.cell.first_run, runs))
