@@ -104,7 +104,7 @@ def photograph_page(page: Path, picture: Path) -> None:
         "--no-sandbox",
         "--hide-scrollbars",
         "--virtual-time-budget=8000",
-        "--window-size=1280,1200",
+        "--window-size=1280,1330",
     ]
     subprocess.run([browser, *options, f"--screenshot={picture}", page.as_uri()], check=True, capture_output=True)
 
