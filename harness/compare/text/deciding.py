@@ -4,7 +4,7 @@ import os
 import re
 import shlex
 from collections.abc import Iterator, Sequence
-from math import sqrt
+from math import ceil, sqrt
 from pathlib import Path
 from statistics import fmean
 
@@ -25,7 +25,7 @@ from harness.compare.verdict.duels import THROUGHPUT, is_baseline_gone, judge_st
 from harness.compare.verdict.more_seeds import count_needed_seeds, plan_more_seeds
 from harness.compare.verdict.recommendations import find_main_recommendation, list_recommendations
 from harness.compare.verdict.repeating import list_target_overrides, repeat_sweep
-from harness.compare.verdict.undecided import Undecided, lift_limits
+from harness.compare.verdict.undecided import Undecided, can_end_early, lift_limits
 from harness.environment.sizes import MOST_SEEDS
 from harness.records.trend import Trend
 from harness.settings.folders import shown
@@ -185,7 +185,10 @@ def _advise_on_baseline(leader: Line) -> tuple[str, str, list[str]]:
     metric = leader.cell.first_run.target.metric
     if trend == Trend.PROMISING:
         run = leader.cell.first_run
-        overrides = [*lift_limits(run), "budget.until_target=true"]
+        if can_end_early(run):
+            overrides = [*lift_limits(run), "budget.until_target=true"]
+        else:
+            overrides = [*lift_limits(run, kept=["epochs"]), f"budget.epochs={ceil(2 * _count_epochs(leader))}"]
         fix = f"repeat the runs with a larger budget, such as {' '.join(overrides)}"
         overrides += list_target_overrides(run)
         return "the baseline stopped before the leader reached the target, so it has not lost", fix, overrides

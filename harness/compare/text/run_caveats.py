@@ -43,13 +43,14 @@ def describe_run_caveats(lines: Sequence[Line]) -> Iterator[Doubt]:
         if not is_of_table and any(other.sentence != caveat.sentence for _, other in group):
             sentence += " (these figures are from one run)"
         doubt = Doubt(RANKS.get(caveat.kind, WRONG_TIME), LABELS.get(caveat.kind, caveat.traits.label), sentence)
+        new_baseline = _list_baseline_overrides(runs, caveat)
         if caveat.fix.startswith(FAIR):
             command = widen_tune_command(caveat.fix.removeprefix(FAIR), list_jobs(first.cell.first_run, runs))
             # A run's own sentence quotes its efficiency against its own baseline, which its row may not have.
             sentence = ONE_RATE if caveat.kind == "unfair" else sentence
             yield Doubt(UNFAIR_RATE, doubt.label, sentence, "tune the rates for a fair comparison", command)
-        elif caveat.kind in OF_BUSY_MACHINE and (command := _repeat_timings(runs, caveat)):
-            fix = caveat.fix if caveat.kind == "doubt" else "repeat the sweep on an idle machine"
+        elif caveat.kind in OF_BUSY_MACHINE and (command := repeat_sweep(runs, new_baseline)):
+            fix = caveat.fix if caveat.kind == "doubt" and new_baseline else "repeat the sweep on an idle machine"
             yield doubt._replace(fix=fix, command=command)
         else:
             yield doubt._replace(fix=caveat.fix)
@@ -63,10 +64,10 @@ def identify_caveat(caveat: Caveat) -> tuple[str, str]:
     return caveat.kind, blank_details(caveat.sentence)
 
 
-def _repeat_timings(runs: Sequence[Run], caveat: Caveat) -> str:
-    """Return the command that repeats a sweep, with the kind of baseline that a caveat asks for unless it is tuned."""
+def _list_baseline_overrides(runs: Sequence[Run], caveat: Caveat) -> list[str]:
+    """Return the override for the kind of baseline that a caveat asks for; [] if the runs have a tuned one."""
     is_tuned = any(run.summary.get(TUNED) for run in runs)
-    return repeat_sweep(runs, [] if is_tuned else re.findall(r"baseline=\w+", caveat.fix))
+    return [] if is_tuned else re.findall(r"baseline=\w+", caveat.fix)
 
 
 def _name_rows(affected: Sequence[Line], lines: Sequence[Line], design: Design) -> str:

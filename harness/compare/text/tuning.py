@@ -8,16 +8,16 @@ import shlex
 from collections.abc import Sequence
 
 from harness.compare.reading.run import Run
-from harness.compare.verdict.repeating import read_hydra_command
+from harness.compare.verdict.repeating import list_target_overrides, read_hydra_command
 from harness.terminal.calls import CHOSEN_BY_TUNING, reword_commands
 
 COMMAND = "speedup/tune_command"  # the key in `summary.json` of the command that tunes one run
+TARGET_KEYS = ("target.loss=", "target.metric=", "target.value=", "target.mode=")
 
 
 def find_tune_command(runs: Sequence[Run]) -> str:
     """Return the command that tunes some runs, or the call in Python; "" unless they are the jobs of one sweep."""
-    # A stored command has the run's own target, and not one that `compare --target` has set.
-    tunable = [run for run in runs if COMMAND in run.summary and (run.has_chosen_target or not run.is_retargeted)]
+    tunable = [run for run in runs if COMMAND in run.summary]
     jobs = list_jobs(tunable[0], runs) if tunable else []
     if not jobs or len(jobs) < len(runs):
         return ""
@@ -34,7 +34,15 @@ def widen_tune_command(command: str, runs: Sequence[Run]) -> str:
             by_job.append(_adapt_command(command, run))
         elif COMMAND in run.summary:
             by_job.append(run.summary[COMMAND])
-    return join_commands(by_job)
+    return _take_new_target(join_commands(by_job), runs[0])
+
+
+def _take_new_target(command: str, run: Run) -> str:
+    """Return the command with the target that `compare --target` has set. A tuning chooses a missing one itself."""
+    if run.has_chosen_target or not run.is_retargeted:
+        return command
+    words = [word for word in shlex.split(command) if not word.startswith(TARGET_KEYS)]
+    return shlex.join([*words, *list_target_overrides(run)])
 
 
 def _adapt_command(command: str, run: Run) -> str:

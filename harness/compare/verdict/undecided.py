@@ -49,7 +49,7 @@ class Undecided:
     def settings(self) -> list[str]:
         """The settings with which the cell's runs last until the target, or longer than any run of the leader."""
         cell = self.line.cell
-        if _can_end_early(cell.first_run):
+        if can_end_early(cell.first_run):
             budget = {"seconds": _round_up(self.budget_s), "until_target": "true"}
         else:
             budget = {"epochs": _round_up(self.budget_s / min(cell.values(EPOCH)))}  # `EPOCH` is the time per epoch
@@ -113,7 +113,7 @@ def _identify_training(run: Run) -> tuple:
     return run.settings_id, run.machine, training(run.manifest)
 
 
-def _can_end_early(run: Run) -> bool:
+def can_end_early(run: Run) -> bool:
     """Return whether a run can take a budget that ends at the target. runner/checks/budget.py refuses that for some."""
     if EPOCH not in run.summary:  # without a time per epoch, the alternative of a budget in epochs is unknown
         return True

@@ -18,6 +18,7 @@ EPOCHS = {"hogwild": 2.1, "parameter_server": 2.2, "gossip": 2.25, "all_reduce":
 EPOCHS["pipeline"] = 6.3
 LINES_ON_FILES = 4  # the report, the two commands of W&B and the count of the jobs, which these runs lack
 WORDS_ON_FILES = 10
+TARGET_SETTINGS = {"loss": 0.5, "metric": "train/loss", "value": None, "resolution": 0.02}
 
 
 def write_both_clocks(folder):
@@ -304,6 +305,20 @@ def test_a_stalled_baseline_gets_the_sweep_with_a_tuned_one(tmp_path, monkeypatc
     study.add("ddp", 1.0)
     save_sweep(tmp_path, ["-m", "algorithm=ddp", "baseline=fresh"], [])
     assert f"next        {typed('run')} -m algorithm=ddp baseline=tuned\n" in read_ending(tmp_path, capsys)
+
+
+@pytest.mark.parametrize(
+    ("schedule", "budget"), [(None, "budget.until_target=true"), ({"final": 0.0}, "budget.epochs=20")]
+)
+def test_a_stopped_baseline_gets_a_budget_that_its_schedule_allows(tmp_path, monkeypatch, capsys, schedule, budget):
+    """A schedule with a final rate, such as a cosine, must know the length of its run."""
+    monkeypatch.chdir(tmp_path)
+    baseline = write_baseline(tmp_path, "sgd", curve(20))
+    config = {"algorithm": {"schedule": schedule}, "budget": {"epochs": None, "steps": 100}}
+    folder = write_trained(tmp_path / "0", "ddp", curve(2, 10.0), baseline, config=config)
+    Record(folder).amend({"config": Record(folder).manifest()["config"] | {"target": TARGET_SETTINGS}})
+    save_sweep(tmp_path, ["-m", "budget.steps=100"], [])
+    assert f"next        {typed('run')} -m budget.steps=null {budget}\n" in read_ending(tmp_path, capsys)
 
 
 def test_the_ending_counts_the_tables_whose_conclusion_has_no_room(tmp_path, capsys):

@@ -6,12 +6,15 @@ from itertools import product
 
 import pytest
 from run_folders import write_run
+from trained_runs import curve, write_trained
 
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs
+from harness.compare.reading.targets import retargeted
 from harness.compare.text.caveats import list_doubts
 from harness.compare.text.tuning import join_commands
 from harness.records.record import Record
+from harness.target import Target
 from harness.terminal.caveats import Caveat, store_caveats_
 from harness.terminal.speedup import FAIR
 
@@ -56,6 +59,18 @@ def test_a_large_sweep_offers_its_own_command_with_its_values_in_their_order(tmp
         write_unfair_job(tmp_path, number, f"algorithm={name} hardware.num_workers={workers}", **recipe)
     (warning,) = list_warnings(tmp_path)
     assert warning.endswith(f"{FAIR}twinclock tune algorithm=ddp,gossip,local_sgd,fsdp hardware.num_workers=4,8,16")
+
+
+def test_the_command_has_the_target_that_the_comparison_has_set(tmp_path):
+    folder = write_trained(tmp_path / "0", "ddp", curve(2))
+    command = "twinclock tune algorithm=ddp target.loss=0.5"
+    summary = Record(folder).summary() | {"speedup/tune_command": command}
+    store_caveats_(summary, [Caveat("unfair", "it is unfair", f"{FAIR}{command}")])
+    Record(folder).finish(summary, "finished")
+    Record(folder).amend({"group": "sweep"})
+    offer = "twinclock tune algorithm=ddp target.metric=train/loss target.value=0.7 target.mode=min"
+    runs = [retargeted(run, Target(0.7)) for run in read_runs([tmp_path])[0]]
+    assert offer in [doubt.command for doubt in list_doubts(tables(runs))]
 
 
 def test_the_command_also_tunes_the_jobs_that_diverged(tmp_path):
