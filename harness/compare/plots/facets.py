@@ -11,6 +11,7 @@ from harness.compare.ranking.rows import Row
 
 MOST = 24  # the most panels of a figure
 ROOM = 0.06  # the room at each end of a shared axis, as a fraction of its length
+LEAST_RATIO = 1.5  # between the ends of an axis of speedups, so that a change of a few percent does not look large
 
 
 class Facet(NamedTuple):
@@ -44,7 +45,10 @@ def share_axis(axis: Axis, drawn: Sequence[Line]) -> Axis:
     if not places:
         return axis
     places += [axis.place(limit) for limit in axis.limits if limit is not None]
-    room = ROOM * (max(places) - min(places)) or ROOM
+    length = max(places) - min(places)
+    room = ROOM * length or ROOM
+    if axis.log and axis.suffix == "x":
+        room = max(room, (axis.place(LEAST_RATIO) - length) / 2)
     low = min(places) - room
     high = max(places) + room
     if axis.log:  # places are logarithms, and limits are values

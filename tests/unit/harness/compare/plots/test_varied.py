@@ -111,6 +111,14 @@ def test_the_ideal_line_does_not_stretch_an_axis_and_is_named_only_where_it_is_s
         assert ("ideal" in [trace.name for trace in figures[name].data if trace.showlegend]) == is_ideal_seen, name
 
 
+def test_a_loss_of_a_few_percent_does_not_fill_the_axis_of_speedups(tmp_path):
+    study = Study(tmp_path)
+    for count, speedup in ((2, 0.99), (4, 0.96)):
+        study.add("ddp", 1 / speedup, workers=count)
+    low, high = study.compare().figures["speedup_over_workers"].layout.yaxis.range
+    assert 10**low < 0.85 and 10**high > 1.15
+
+
 def list_colours(folder, epochs_s):
     """Return the colours that each algorithm has in the figures of a sweep, given the time of its epochs."""
     study = Study(folder)
