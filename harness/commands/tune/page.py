@@ -18,6 +18,7 @@ from harness.commands.tune.scaling import Scaling
 from harness.commands.tune.study import grouped
 from harness.compare.grouping.statistics import Interval, geometric_mean
 from harness.compare.plots.captions import add_caption, get_caption, get_doubts
+from harness.compare.plots.facets import share_axis
 from harness.compare.plots.lines import Line, Stroke, lines
 from harness.compare.plots.looks import choose_shape
 from harness.compare.plots.style import GREY, INK, Axis, mark_timed, pale
@@ -152,7 +153,7 @@ def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figur
         "speedup_over_workers": (
             speedups,
             Axis("workers", log=True, ticks=workers),
-            Axis(f"speedup to the target, in {clock}", log=True, suffix="x"),
+            share_axis(Axis(f"speedup to the target, in {clock}", log=True, suffix="x"), speedups),
             "Speedup over workers",
         ),
         "epochs_over_learning_rate": (
