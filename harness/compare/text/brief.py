@@ -76,10 +76,14 @@ def _conclude_table(table: Table, room: int) -> list[str]:
 
 def _conclude_tables(ranked: Sequence[Table], room: int) -> list[str]:
     """Return the first sentence of as many tables as fit into `room` words, and then how many tables are left."""
+    problems = [table.problem for table in ranked]
     firsts = []
     for table in ranked:
+        name = table.problem
+        if problems.count(name) > 1 and table.target.level is not None:
+            name += f" until {table.target}"
         for text in list(_list_sentences(table).values())[:1]:
-            firsts.append(f"{table.problem}: {text}")
+            firsts.append(f"{name}: {text}")
     sentences = firsts or [NO_RESULT]
     for count in reversed(range(1, len(firsts))):
         if not _is_brief(sentences, room):

@@ -159,3 +159,8 @@ def test_a_tuning_from_python_takes_its_target_on_the_typed_metric(tmp_path):
     metric, level = entry["target"].split(" <= ")
     assert metric == "eval/loss" and 0.5 < float(level) < 1.5 and entry["seeds_reached"] == 1
     assert f"target.value={level}" in entry["command"]
+
+
+def test_the_conclusions_of_a_tuning_over_two_targets_name_them(folder):
+    text, _ = tune(folder, *STUDY, "algorithm=all_reduce", "hardware.num_workers=2", "target.loss=5,10", "--seeds=2")
+    assert "steep until train/loss <= 5: " in text and "steep until train/loss <= 10: " in text
