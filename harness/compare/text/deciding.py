@@ -170,14 +170,15 @@ def _doubt_baseline(contests: Sequence[Contest]) -> Iterator[Doubt]:
     for contest in contests:
         # In a duel, no `rival` means the baseline, and no `verdict` means that it has no time, but has not lost.
         if any(duel.rival is None and duel.verdict is None for duel in contest.result.duels):
-            sentence, fix, overrides = _advise_on_baseline(contest.finishers[0])
-            command = repeat_sweep(_list_runs(contests), overrides) if overrides else ""
+            runs = _list_runs(contests)
+            sentence, fix, overrides = _advise_on_baseline(contest.finishers[0], runs)
+            command = repeat_sweep(runs, overrides) if overrides else ""
             yield Doubt(MISSED_TARGET, LABEL, sentence, fix, command)
             return
 
 
-def _advise_on_baseline(leader: Line) -> tuple[str, str, list[str]]:
-    """Return why the baseline of a leader has no time to the target, what would give it one, and those overrides."""
+def _advise_on_baseline(leader: Line, runs: Sequence[Run]) -> tuple[str, str, list[str]]:
+    """Return why a leader's baseline has no time to the target, what would give it one, and overrides for all runs."""
     if is_baseline_gone(leader):
         fix = "compare these runs where they were made, or copy their whole runs_dir"
         return "the baseline's curve is missing", fix, []
@@ -185,7 +186,7 @@ def _advise_on_baseline(leader: Line) -> tuple[str, str, list[str]]:
     metric = leader.cell.first_run.target.metric
     if trend == Trend.PROMISING:
         run = leader.cell.first_run
-        if can_end_early(run):
+        if all(map(can_end_early, runs)):
             overrides = [*lift_limits(run), "budget.until_target=true"]
         else:
             overrides = [*lift_limits(run, kept=["epochs"]), f"budget.epochs={ceil(2 * _count_epochs(leader))}"]

@@ -9,7 +9,7 @@ from harness.compare.ranking.lines import Line
 from harness.compare.reading.run import Run
 from harness.compare.text.doubts import FEW_SEEDS, MINOR, MISSED_TARGET, UNFAIR_RATE, WRONG_TIME, Doubt
 from harness.compare.text.sentences import blank_details, counted, join_words
-from harness.compare.text.tuning import list_jobs, widen_tune_command
+from harness.compare.text.tuning import widen_tune_command
 from harness.compare.verdict.repeating import repeat_sweep
 from harness.terminal.caveats import NO_EXCHANGE, Caveat
 from harness.terminal.speedup import FAIR
@@ -41,11 +41,11 @@ def describe_run_caveats(lines: Sequence[Line]) -> Iterator[Doubt]:
         is_of_table = caveat.kind in ("speed_change", "machines")  # these concern the whole table, so name no rows
         sentence = caveat.sentence if is_of_table else f"in {rows}, {caveat.sentence}"
         if not is_of_table and any(other.sentence != caveat.sentence for _, other in group):
-            sentence += " (these figures are from one run)"
+            sentence += " (one run is quoted)"
         doubt = Doubt(RANKS.get(caveat.kind, WRONG_TIME), LABELS.get(caveat.kind, caveat.traits.label), sentence)
         new_baseline = _list_baseline_overrides(runs, caveat)
         if caveat.fix.startswith(FAIR):
-            command = widen_tune_command(caveat.fix.removeprefix(FAIR), list_jobs(first.cell.first_run, runs))
+            command = widen_tune_command(caveat.fix.removeprefix(FAIR), first.cell.first_run, runs)
             # A run's own sentence quotes its efficiency against its own baseline, which its row may not have.
             sentence = ONE_RATE if caveat.kind == "unfair" else sentence
             yield Doubt(UNFAIR_RATE, doubt.label, sentence, "tune the rates for a fair comparison", command)

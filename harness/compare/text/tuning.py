@@ -8,11 +8,10 @@ import shlex
 from collections.abc import Sequence
 
 from harness.compare.reading.run import Run
-from harness.compare.verdict.repeating import list_target_overrides, read_hydra_command
-from harness.terminal.calls import CHOSEN_BY_TUNING, reword_commands
+from harness.compare.verdict.repeating import read_hydra_command, take_compared_target
+from harness.terminal.calls import CHOSEN_BY_TUNING, TUNE, describe_call, is_python_caller
 
 COMMAND = "speedup/tune_command"  # the key in `summary.json` of the command that tunes one run
-TARGET_KEYS = ("target.loss=", "target.metric=", "target.value=", "target.mode=")
 
 
 def find_tune_command(runs: Sequence[Run]) -> str:
@@ -21,28 +20,26 @@ def find_tune_command(runs: Sequence[Run]) -> str:
     jobs = list_jobs(tunable[0], runs) if tunable else []
     if not jobs or len(jobs) < len(runs):
         return ""
-    return widen_tune_command(reword_commands(tunable[0].summary)[COMMAND], jobs)
+    return widen_tune_command(tunable[0].summary[COMMAND], tunable[0], jobs)
 
 
-def widen_tune_command(command: str, runs: Sequence[Run]) -> str:
-    """Return one command that tunes all these jobs, given that of one of them. A call in Python stays as it is."""
-    if command not in [run.summary.get(COMMAND) for run in runs]:
+def widen_tune_command(command: str, job: Run, runs: Sequence[Run]) -> str:
+    """Return one command that tunes all runs of a job's sweep, given the job's. A caller in Python gets a call."""
+    jobs = list_jobs(job, runs) or [job]
+    if is_python_caller():
+        changes = job.summary.get(TUNE, {})
+        return describe_call(
+            "tune", take_compared_target(changes.get("settings", ()), jobs), changes.get("dropped", ())
+        )
+    if command not in [run.summary.get(COMMAND) for run in jobs]:
         return command
     by_job = []
-    for run in runs:
+    for run in jobs:
         if run.has_blown_up:  # it has no command, and needs another rate most of all
             by_job.append(_adapt_command(command, run))
         elif COMMAND in run.summary:
             by_job.append(run.summary[COMMAND])
-    return _take_new_target(join_commands(by_job), runs[0])
-
-
-def _take_new_target(command: str, run: Run) -> str:
-    """Return the command with the target that `compare --target` has set. A tuning chooses a missing one itself."""
-    if run.has_chosen_target or not run.is_retargeted:
-        return command
-    words = [word for word in shlex.split(command) if not word.startswith(TARGET_KEYS)]
-    return shlex.join([*words, *list_target_overrides(run)])
+    return shlex.join(take_compared_target(shlex.split(join_commands(by_job)), jobs))
 
 
 def _adapt_command(command: str, run: Run) -> str:

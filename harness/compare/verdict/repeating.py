@@ -15,6 +15,7 @@ from harness.terminal.commands import name_launcher, select_slurm_overrides, typ
 
 DROPPED = ("seed", "sweep", "replay", "resume", "tracking.id")  # settings that belong to the earlier run or its sweep
 OF_ONE_SWEEP = ("resume", "hydra.sweep.dir", "hydra.sweeper.only_like")  # a new sweep must not repeat these
+TARGET_KEYS = ("target.loss", "target.metric", "target.value", "target.mode")
 
 
 def command(cell: Cell, settings: Sequence[str], seeds: Sequence[int] = ()) -> str:
@@ -49,6 +50,15 @@ def list_target_overrides(run: Run) -> list[str]:
     return [f"target.metric={target.metric}", f"target.value={target.level}", f"target.mode={target.mode}"]
 
 
+def take_compared_target(arguments: Sequence[str], runs: Sequence[Run]) -> list[str]:
+    """Return a command's arguments with the target that `compare --target` has given some runs, in place of theirs."""
+    for run in runs:
+        if run.is_retargeted and not run.has_chosen_target:  # new runs without a target choose one again
+            kept = [argument for argument in arguments if _parse_key(argument) not in TARGET_KEYS]
+            return [*kept, *list_target_overrides(run)]
+    return list(arguments)
+
+
 def list_sweep_commands(runs: Sequence[Run]) -> list[str]:
     """Return the command of each sweep to which some runs belong, quoted for a shell."""
     from harness.settings.defaults import SWEEP_FILE  # noqa: PLC0415 - imports Hydra
@@ -77,8 +87,9 @@ def repeat_sweep(runs: Sequence[Run], settings: Sequence[str] = ()) -> str:
         return ""
     replaced = {*OF_ONE_SWEEP, *map(_parse_key, settings)}
     arguments = [saved.move_paths(argument) for argument in saved.arguments if _parse_key(argument) not in replaced]
-    shell_command = _format_command([*arguments, *settings], saved.places.found(saved.places.working))
-    return choose_wording(shell_command, "sweep", settings)
+    arguments = take_compared_target([*arguments, *settings], runs)
+    shell_command = _format_command(arguments, saved.places.found(saved.places.working))
+    return choose_wording(shell_command, "sweep", take_compared_target(settings, runs))
 
 
 def repeat_with_twin(real_runs: Sequence[Run], twin: str) -> str:

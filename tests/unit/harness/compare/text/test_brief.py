@@ -8,6 +8,10 @@ from planted_sweeps import EXACT, Study, print_ending
 from trained_runs import curve, write_baseline, write_trained
 
 from harness.commands.sweeps.saved import SavedJob, save_sweep
+from harness.compare.ranking.rows import tables
+from harness.compare.reading.runs import read_runs
+from harness.compare.reading.targets import retargeted
+from harness.compare.text.caveats import list_doubts
 from harness.records.record import Record
 from harness.target import Target
 from harness.terminal.caveats import Caveat, store_caveats_
@@ -319,6 +323,29 @@ def test_a_stopped_baseline_gets_a_budget_that_its_schedule_allows(tmp_path, mon
     Record(folder).amend({"config": Record(folder).manifest()["config"] | {"target": TARGET_SETTINGS}})
     save_sweep(tmp_path, ["-m", "budget.steps=100"], [])
     assert f"next        {typed('run')} -m budget.steps=null {budget}\n" in read_ending(tmp_path, capsys)
+
+
+def test_a_stopped_baseline_gets_a_budget_that_all_jobs_allow(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    baseline = write_baseline(tmp_path, "sgd", curve(20))
+    for name, needs, schedule in (("ddp", 2, None), ("gossip", 4, {"final": 0.0})):
+        config = {"algorithm": {"schedule": schedule}}
+        folder = write_trained(tmp_path / name, name, curve(needs, 10.0), baseline, config=config)
+        Record(folder).amend({"config": Record(folder).manifest()["config"] | {"target": TARGET_SETTINGS}})
+    save_sweep(tmp_path, ["-m", "budget.epochs=10"], [])
+    assert f"next        {typed('run')} -m budget.epochs=20\n" in read_ending(tmp_path, capsys)
+
+
+def test_a_repeated_sweep_has_the_target_that_the_comparison_has_set(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    study = Study(tmp_path)
+    study.baselines[0] = write_baseline(tmp_path, "sgd", curve(1000, epoch_s=0.01))
+    study.add("ddp", 1.0, perf__disturbed_frac=0.5)
+    save_sweep(tmp_path, ["-m", "target.loss=0.5"], [])
+    runs = [retargeted(run, Target(0.7)) for run in read_runs([tmp_path])[0]]
+    commands = {doubt.command for doubt in list_doubts(tables(runs))}
+    target = "target.metric=train/loss target.value=0.7 target.mode=min"
+    assert {f"{typed('run')} -m {target}", f"{typed('run')} -m baseline=tuned {target}"} <= commands
 
 
 def test_the_ending_counts_the_tables_whose_conclusion_has_no_room(tmp_path, capsys):

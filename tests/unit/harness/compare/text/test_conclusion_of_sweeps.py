@@ -204,7 +204,7 @@ def test_an_efficiency_at_a_fixed_rate_says_so_and_the_report_has_each_warning_o
     for workers in (2, 4):
         study.add("ddp", 1 / workers, needs=2 * workers, workers=workers, run__warning=f"raise the rate {workers}x")
     assert "needs 4.00x as many samples as the baseline at the same learning rate" in study.list_limits()[0]
-    assert study.compare().to_html().count("in all rows, raise the rate 2x (these figures are from one run)") == 1
+    assert study.compare().to_html().count("in all rows, raise the rate 2x (one run is quoted)") == 1
 
 
 def test_long_names_leave_what_they_share_to_one_line_below_the_table(tmp_path):

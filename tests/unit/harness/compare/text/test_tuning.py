@@ -15,6 +15,7 @@ from harness.compare.text.caveats import list_doubts
 from harness.compare.text.tuning import join_commands
 from harness.records.record import Record
 from harness.target import Target
+from harness.terminal.calls import advise_python_caller
 from harness.terminal.caveats import Caveat, store_caveats_
 from harness.terminal.speedup import FAIR
 
@@ -71,6 +72,11 @@ def test_the_command_has_the_target_that_the_comparison_has_set(tmp_path):
     offer = "twinclock tune algorithm=ddp target.metric=train/loss target.value=0.7 target.mode=min"
     runs = [retargeted(run, Target(0.7)) for run in read_runs([tmp_path])[0]]
     assert offer in [doubt.command for doubt in list_doubts(tables(runs))]
+    call = (
+        'twinclock.tune with the same arguments and "target.metric=train/loss", "target.value=0.7", "target.mode=min"'
+    )
+    with advise_python_caller():
+        assert call in [doubt.command for doubt in list_doubts(tables(runs))]
 
 
 def test_the_command_also_tunes_the_jobs_that_diverged(tmp_path):
