@@ -62,14 +62,18 @@ def test_a_large_sweep_offers_its_own_command_with_its_values_in_their_order(tmp
     assert warning.endswith(f"{FAIR}twinclock tune algorithm=ddp,gossip,local_sgd,fsdp hardware.num_workers=4,8,16")
 
 
-def test_the_command_has_the_target_that_the_comparison_has_set(tmp_path):
+@pytest.mark.parametrize("is_in_summary", [True, False])
+def test_the_command_has_the_target_that_the_comparison_has_set(tmp_path, is_in_summary):
     folder = write_trained(tmp_path / "0", "ddp", curve(2))
     command = "twinclock tune algorithm=ddp target.loss=0.5"
-    summary = Record(folder).summary() | {"speedup/tune_command": command}
+    summary = Record(folder).summary()
+    if is_in_summary:
+        summary["speedup/tune_command"] = command
     store_caveats_(summary, [Caveat("unfair", "it is unfair", f"{FAIR}{command}")])
     Record(folder).finish(summary, "finished")
     Record(folder).amend({"group": "sweep"})
-    offer = "twinclock tune algorithm=ddp target.metric=train/loss target.value=0.7 target.mode=min"
+    kept = "twinclock tune algorithm=ddp" if is_in_summary else command  # `target.value` overrides `target.loss`
+    offer = f"{kept} target.metric=train/loss target.value=0.7 target.mode=min"
     runs = [retargeted(run, Target(0.7)) for run in read_runs([tmp_path])[0]]
     assert offer in [doubt.command for doubt in list_doubts(tables(runs))]
     call = (
@@ -77,6 +81,13 @@ def test_the_command_has_the_target_that_the_comparison_has_set(tmp_path):
     )
     with advise_python_caller():
         assert call in [doubt.command for doubt in list_doubts(tables(runs))]
+
+
+def test_an_old_warning_that_goes_on_after_its_command_stays_whole(tmp_path):
+    ending = "twinclock tune algorithm=ddp; the baseline's rate is low"
+    write_run(tmp_path / "0", run__warning=f"it is unfair; {FAIR}{ending}", perf__time_per_epoch_s=1.0)
+    (warning,) = list_warnings(tmp_path)
+    assert warning.endswith(ending)
 
 
 def test_the_command_also_tunes_the_jobs_that_diverged(tmp_path):
