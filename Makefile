@@ -1,12 +1,12 @@
 # make run [ARGS="algorithm=sgd hardware=cpu"]   make test   make test-ci   make test-slow   make test-all   make check   make docs
 PYTHON ?= python3
-# The Pythons for which the packages of constraints.txt have wheels.
-PYTHONS := 3.11 3.12 3.13 3.14
+# The Python for which the packages of constraints.txt are pinned.
+PYTHON_VERSION := 3.15
 ARGS ?= experiment=mnist1d algorithm=hogwild hardware=numa2
 # The build of torch in a new .venv: auto for the one that fits the NVIDIA driver and the GPUs, cpu, cuda, or cu126 etc.
 TORCH = auto
 # The second torch of `make test-slow`.
-OTHER_TORCH := 2.16.0
+OTHER_TORCH := 2.15.0
 PIP := .venv/bin/python -m pip --disable-pip-version-check
 # CI installs with uv, which is several times as quick. Users get pip, whose settings may name their mirror.
 INSTALLER = pip
@@ -54,17 +54,17 @@ docs: .venv/docs
 	rm -rf build/site
 	.venv/bin/python -m sphinx --quiet --fail-on-warning --conf-dir docs/site . build/site
 
-# .venv is made anew if its Python is not one of PYTHONS, or if the command line names another one.
+# .venv is made anew if its Python is not PYTHON_VERSION, or if the command line names another one.
 describe = $(shell $(1) -c 'import os, sys; print("%d.%d" % sys.version_info[:2], os.path.realpath(sys.base_prefix))' 2> /dev/null)
 INSTALLED := $(call describe,.venv/bin/python)
 WANTED := $(if $(filter command line,$(origin PYTHON)),$(call describe,$(PYTHON)),$(INSTALLED))
-ifneq ($(if $(filter $(PYTHONS),$(INSTALLED)),$(INSTALLED),unusable),$(WANTED))
+ifneq ($(if $(filter $(PYTHON_VERSION),$(INSTALLED)),$(INSTALLED),unusable),$(WANTED))
 .PHONY: .venv/bin/python
 endif
 # The Pythons of Colab and Debian come without ensurepip. Their own pip can install into .venv instead.
 ADD_PIP = .venv/bin/python -I -m ensurepip --default-pip > /dev/null 2>&1 || $(PYTHON) -m pip --disable-pip-version-check --python .venv/bin/python install --quiet pip
 .venv/bin/python:
-	@$(PYTHON) -c 'import sys; v = "%d.%d" % sys.version_info[:2]; sys.exit(None if v in "$(PYTHONS)".split() else "error: PYTHON=$(PYTHON) is Python " + v + ", but the pinned packages need one of $(PYTHONS): name one, as in make run PYTHON=python3.13")'
+	@$(PYTHON) -c 'import sys; v = "%d.%d" % sys.version_info[:2]; sys.exit(None if v == "$(PYTHON_VERSION)" else "error: PYTHON=$(PYTHON) is Python " + v + ", but the pinned packages need $(PYTHON_VERSION): name it, as in make run PYTHON=python$(PYTHON_VERSION)")'
 	@$(PYTHON) -B -c 'import harness'  # refuses Windows
 	$(PYTHON) -m venv --clear --without-pip .venv || { rm -rf .venv; false; }
 	@$(ADD_PIP) || { rm -rf .venv; echo "error: PYTHON=$(PYTHON) has no ensurepip, and no pip that can replace it: add ensurepip, as with apt install python3-venv" >&2; false; }

@@ -24,7 +24,7 @@ volumes:
 setup: |
   set -e
   command -v uv || pip install uv
-  [ -d .venv ] || uv venv --seed --python 3.11 .venv
+  [ -d .venv ] || uv venv --seed --python 3.15 .venv
   .venv/bin/python -P harness/environment/install_torch.py constraints.txt
   .venv/bin/python -m pip install -c constraints.txt -e .
 run: |

@@ -11,7 +11,7 @@ not obvious, add it: `Annotated[float, Within(0, 1), Why("a ball loses energy")]
 """
 
 import dataclasses
-import sys
+from annotationlib import Format, get_annotations
 from copy import copy
 from dataclasses import dataclass, fields
 from functools import cache
@@ -131,11 +131,7 @@ def shared_settings(component: Any, declared: type[_Declared]) -> _Declared:
 
 def annotated_in(cls: type) -> set[str]:
     """Return the names that a class itself annotates, even if their types are not defined yet."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format, get_annotations  # noqa: PLC0415 - earlier versions lack it
-
-        return set(get_annotations(cls, format=Format.FORWARDREF))
-    return set(vars(cls).get("__annotations__", ()))
+    return set(get_annotations(cls, format=Format.FORWARDREF))
 
 
 @cache

@@ -86,6 +86,17 @@ def _unmet_need(marker):
     return ""
 
 
+@pytest.fixture(autouse=True, scope="session")
+def starts_autograd():
+    """Run the first backward pass before a test uses fake tensors, so that ranks forked by later tests can run theirs.
+
+    On a CUDA build, `FakeTensorMode` pretends a device. Autograd would start a thread for it, and then fail in forks.
+    """
+    import torch
+
+    torch.ones(1, requires_grad=True).backward()
+
+
 @pytest.fixture(autouse=True)
 def keeps_gpus_visible():
     """Undo that a command in the test's process has hidden the GPUs, which would change later tests."""

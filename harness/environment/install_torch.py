@@ -19,15 +19,16 @@ from importlib.metadata import distributions
 from pathlib import Path
 
 INDEX = "https://download.pytorch.org/whl"  # has a package index for each build, such as /cpu and /cu126
-RELEASE = "2.13.0"  # the version that constraints.txt pins; the tables below describe its builds
-ON_PYPI = "cu130"  # the build that PyPI has, whose version lacks a suffix such as +cu130
+RELEASE = "2.16.0"  # the version that constraints.txt pins; the tables below describe its builds
+ON_PYPI = "cu132"  # the build that PyPI has, whose version lacks a suffix such as +cu132
 # The compute capabilities that each build has kernels for, as in `torch.cuda.PYTORCH_RELEASES_CODE_CC`. If several
 # builds fit equally well, the first wins: PyPI's, then the one that runs on most drivers.
 KERNELS = {
-    "cu130": {"x86_64": (75, 80, 86, 90, 100, 120), "aarch64": (80, 90, 100, 110, 120)},
-    "cu126": {"x86_64": (50, 60, 70, 75, 80, 86, 90), "aarch64": (80, 90)},
-    "cu129": {"x86_64": (75, 80, 86, 90, 100, 120), "aarch64": (80, 90, 100, 120)},
     "cu132": {"x86_64": (75, 80, 86, 90, 100, 120), "aarch64": (80, 90, 100, 110, 120)},
+    "cu126": {"x86_64": (50, 60, 70, 75, 80, 86, 90), "aarch64": (80, 90)},
+    "cu130": {"x86_64": (75, 80, 86, 90, 100, 120), "aarch64": (80, 90, 100, 110, 120)},
+    "cu134": {"x86_64": (75, 80, 86, 90, 100, 120), "aarch64": (80, 90, 100, 110, 120)},
+    "cu135": {"x86_64": (75, 80, 86, 90, 100, 120), "aarch64": (80, 90, 100, 110, 120)},
 }
 INTEGRATED = (53, 62, 72, 87, 101)  # Jetson's GPUs, which cannot run the kernels of other GPUs
 # From https://docs.nvidia.com/deploy/cuda-compatibility/minor-version-compatibility.html
@@ -180,7 +181,7 @@ def _ensure_installed(version: str, requested: str, index: str) -> None:
 
 
 def _find_installed_build(version: str) -> str | None:
-    versions = (package.version.partition("+") for package in distributions(name="torch"))  # such as 2.13.0+cu126
+    versions = (package.version.partition("+") for package in distributions(name="torch"))  # such as 2.16.0+cu126
     builds = {release: build for release, _, build in versions}
     return (builds[version] or ON_PYPI) if version in builds else None
 

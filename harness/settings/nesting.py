@@ -5,6 +5,7 @@ The checks count the values without creating them.
 """
 
 import re
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import lru_cache
 from itertools import accumulate
@@ -43,35 +44,42 @@ def check_yaml(text: str, name: str) -> None:
     Args:
         name: the file, for messages.
     """
+    try:
+        _check_events(yaml.parse(text, LOADER), name)
+    except yaml.YAMLError:  # the C loader stops at 1,000 levels, but OmegaConf's loader in Python would go on
+        with suppress(yaml.YAMLError):
+            _check_events(yaml.parse(text, yaml.SafeLoader), name)
+
+
+def _check_events(events: Iterable[yaml.Event], name: str) -> None:
     anchors: dict[str | None, tuple[int, int]] = {}  # (number of values, depth) of each anchor
     # The stack of open lists and mappings, each as (anchor, number of values, depth). The first is the document.
     opened: list[tuple[str | None, int, int]] = [(None, 0, 0)]
     repeated = 0
-    with suppress(yaml.YAMLError):
-        for event in yaml.parse(text, LOADER):
-            where = f"{name} line {event.start_mark.line + 1}"
-            values = 0  # the number of values that this event completes, and their depth
-            levels = 0
-            if isinstance(event, yaml.CollectionStartEvent):
-                opened.append((event.anchor, 1, 0))
-            elif isinstance(event, yaml.CollectionEndEvent):
-                anchor, values, levels_below = opened.pop()
-                levels = levels_below + 1
-                anchors[anchor] = values, levels
-            elif isinstance(event, yaml.ScalarEvent):
-                values = 1 + len(event.value) // _CHARACTERS
-                anchors[event.anchor] = values, 0
-                if "${" in event.value:
-                    check_brackets(event.value, where)
-            elif isinstance(event, yaml.AliasEvent):
-                if any(event.anchor == open_anchor for open_anchor, _, _ in opened):
-                    raise UserError(f"{where} has the alias *{event.anchor} inside its own anchor: remove it")
-                values, levels = anchors.get(event.anchor, (0, 0))
-                repeated += values
-                REPEATED_VALUES.check(repeated, where, "use fewer aliases within aliases")
-            outer_anchor, outer_values, outer_levels = opened[-1]  # the innermost open collection gets the new values
-            opened[-1] = (outer_anchor, outer_values + values, max(outer_levels, levels))
-            LEVELS.check(len(opened) - 1 + levels, where, _FLATTEN)
+    for event in events:
+        where = f"{name} line {event.start_mark.line + 1}"
+        values = 0  # the number of values that this event completes, and their depth
+        levels = 0
+        if isinstance(event, yaml.CollectionStartEvent):
+            opened.append((event.anchor, 1, 0))
+        elif isinstance(event, yaml.CollectionEndEvent):
+            anchor, values, levels_below = opened.pop()
+            levels = levels_below + 1
+            anchors[anchor] = values, levels
+        elif isinstance(event, yaml.ScalarEvent):
+            values = 1 + len(event.value) // _CHARACTERS
+            anchors[event.anchor] = values, 0
+            if "${" in event.value:
+                check_brackets(event.value, where)
+        elif isinstance(event, yaml.AliasEvent):
+            if any(event.anchor == open_anchor for open_anchor, _, _ in opened):
+                raise UserError(f"{where} has the alias *{event.anchor} inside its own anchor: remove it")
+            values, levels = anchors.get(event.anchor, (0, 0))
+            repeated += values
+            REPEATED_VALUES.check(repeated, where, "use fewer aliases within aliases")
+        outer_anchor, outer_values, outer_levels = opened[-1]  # the innermost open collection gets the new values
+        opened[-1] = (outer_anchor, outer_values + values, max(outer_levels, levels))
+        LEVELS.check(len(opened) - 1 + levels, where, _FLATTEN)
 
 
 def check_brackets(text: str, where: str) -> None:

@@ -22,15 +22,15 @@ X86, ARM = "x86_64", "aarch64"
 @pytest.mark.parametrize(
     ("cuda", "gpus", "machine", "build", "reason"),
     [
-        ((13, 0), [H100, H100], X86, "cu130", "driver for CUDA 13.0 and H100 (compute capability 9.0)"),
-        ((13, 2), [L4, T4, B200], X86, "cu130", "L4 (compute capability 8.9)"),
+        ((13, 0), [H100, H100], X86, "cu132", "driver for CUDA 13.0 and H100 (compute capability 9.0)"),
+        ((13, 2), [L4, T4, B200], X86, "cu132", "L4 (compute capability 8.9)"),
         ((13, 0), [H100, V100], X86, "cu126", "V100 (compute capability 7.0)"),
         ((12, 2), [H100], X86, "cu126", "CUDA 12.2"),
-        ((12, 8), [B200], X86, "cu129", "B200"),
-        ((13, 0), [GB10], ARM, "cu130", "GB10"),
+        ((12, 8), [B200], X86, "cpu", "update the driver to 580 or newer"),
+        ((13, 0), [GB10], ARM, "cu132", "GB10"),
         ((12, 4), [H100], ARM, "cu126", "H100"),
         ((13, 0), [B200, V100, V100], X86, "cu126", "no build also supports B200"),
-        ((13, 0), [], X86, "cu130", "no GPU here; the build supports compute capabilities 7.5 to 12.x"),
+        ((13, 0), [], X86, "cu132", "no GPU here; the build supports compute capabilities 7.5 to 12.x"),
         ((12, 8), [], X86, "cu126", "no GPU here; the build supports compute capabilities 5.0 to 9.x"),
         ((11, 4), [V100], X86, "cpu", "update the driver to 525 or newer"),
         ((12, 9), [Gpu("Thor", 110)], ARM, "cpu", "update the driver to 580 or newer"),
@@ -138,7 +138,7 @@ def install(tmp_path, monkeypatch):
         ({}, None, "auto", "whl", ""),
         ({"own": "cpu"}, None, "cuda", "whl", "own 0.1"),
         ({"whl/cu126": "cu126"}, V100, "auto", "whl/cpu", "cu126 0.1+cu126"),
-        ({"mirror": "cu129"}, H100, "cu129", "mirror", "mirror 0.1+cu129"),
+        ({"mirror": "cu134"}, H100, "cu134", "mirror", "mirror 0.1+cu134"),
     ],
 )
 def test_pips_configured_sources_come_before_torchs_index(install, capsys, wheels, gpu, build, index, installed):
@@ -162,5 +162,5 @@ def test_a_build_that_is_needed_is_not_replaced_by_another(install, build, sente
 
 def test_an_installed_torch_build_is_never_replaced(install):
     assert install({"own": "cpu"}, H100) == install({}, V100) == install({}, None, "cuda") == "own 0.1"
-    with pytest.raises(SystemExit, match=r"cu130 .*delete \.venv.*cu126"):
+    with pytest.raises(SystemExit, match=r"cu132 .*delete \.venv.*cu126"):
         install({}, V100, "cu126")

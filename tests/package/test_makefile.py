@@ -32,7 +32,7 @@ def make(tmp_path):
     for name in ("Makefile", "constraints.txt", "pyproject.toml", "setup.py", "twinclock.py"):
         shutil.copy(ROOT / name, tmp_path)
     shutil.copytree(ROOT / "hydra_plugins", tmp_path / "hydra_plugins")
-    for name, minor in {"python3": 12, "python3.10": 10, "python3.13": 13, "python3.15": 15}.items():
+    for name, minor in {"python3": 15, "python3.14": 14, "python3.15": 15, "python3.16": 16}.items():
         (tmp_path / name).write_text(STAND_IN.format(python=sys.executable, version=(3, minor, 1)))
         (tmp_path / name).chmod(0o755)
 
@@ -48,10 +48,10 @@ def find_python(folder):
     return (folder / ".venv/bin/python").resolve().name
 
 
-@pytest.mark.parametrize("python", ["python3.10", "python3.15"])
-def test_a_python_without_wheels_is_refused_before_anything_is_created_or_deleted(make, python, tmp_path):
+@pytest.mark.parametrize("python", ["python3.14", "python3.16"])
+def test_another_version_of_python_is_refused_before_anything_is_created_or_deleted(make, python, tmp_path):
     done = make(f"PYTHON={python}")
-    assert done.returncode != 0 and f"PYTHON={python}" in done.stderr and "3.11 3.12 3.13 3.14" in done.stderr
+    assert done.returncode != 0 and f"PYTHON={python}" in done.stderr and "need 3.15" in done.stderr
     assert not (tmp_path / ".venv").exists()
     make()
     assert make(f"PYTHON={python}").returncode != 0 and (tmp_path / ".venv/run").exists()
@@ -59,14 +59,14 @@ def test_a_python_without_wheels_is_refused_before_anything_is_created_or_delete
 
 def test_another_python_gets_a_new_environment_which_later_commands_keep(make, tmp_path):
     assert "pip" in make().stdout and find_python(tmp_path) == "python3"
-    installed = make("PYTHON=python3.13").stdout
-    assert "install_torch" in installed and "pip" in installed and find_python(tmp_path) == "python3.13"
-    for words in (["PYTHON=python3.13"], []):
-        assert "up to date" in make(*words).stdout and find_python(tmp_path) == "python3.13"
+    installed = make("PYTHON=python3.15").stdout
+    assert "install_torch" in installed and "pip" in installed and find_python(tmp_path) == "python3.15"
+    for words in (["PYTHON=python3.15"], []):
+        assert "up to date" in make(*words).stdout and find_python(tmp_path) == "python3.15"
 
 
-def test_an_environment_of_a_python_without_wheels_is_replaced(make, tmp_path):
-    subprocess.run([tmp_path / "python3.15", "-m", "venv"], cwd=tmp_path, check=True)
+def test_an_environment_of_another_version_of_python_is_replaced(make, tmp_path):
+    subprocess.run([tmp_path / "python3.14", "-m", "venv"], cwd=tmp_path, check=True)
     assert make().returncode == 0 and find_python(tmp_path) == "python3"
 
 

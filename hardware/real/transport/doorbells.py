@@ -35,7 +35,7 @@ def fence() -> None:
 
 
 def yield_core() -> None:
-    """Let other threads have the core and the GIL. `os.sched_yield` keeps the GIL in Python 3.11."""
+    """Let other threads have the core, and the GIL, which ctypes releases for the call."""
     _libc.sched_yield()
 
 

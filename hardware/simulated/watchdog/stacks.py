@@ -32,10 +32,16 @@ def is_taking_lock(frame: FrameType | None) -> bool:
     if code.co_filename == threading.__file__:
         is_of_semaphore = frame.f_back is not None and frame.f_back.f_code is threading.Semaphore.acquire.__code__
         return is_of_semaphore or code.co_name == "__enter__"  # `Condition.__enter__`; other waits here are for events
-    if code.co_name == "acquire" or dis.opname[code.co_code[frame.f_lasti]] == "BEFORE_WITH":  # as in `with lock:`
+    if code.co_name == "acquire" or _is_entering_block(frame):
         return True
     line = linecache.getline(code.co_filename, frame.f_lineno or 0)
     return ".acquire(" in line or "lock.__enter__(" in line
+
+
+def _is_entering_block(frame: FrameType) -> bool:
+    """Return whether a frame is calling `__enter__` for a `with` statement, as in `with lock:`."""
+    earlier = [step for step in dis.get_instructions(frame.f_code) if step.offset < frame.f_lasti]
+    return bool(earlier) and (earlier[-1].opname, earlier[-1].argrepr) == ("LOAD_SPECIAL", "__enter__")
 
 
 def is_held_by_this_process(frame: FrameType | None) -> bool:

@@ -1,4 +1,4 @@
-"""torchrun's flags, as `torch.distributed.run` of torch 2.15 has them; importing that would make --help wait."""
+"""torchrun's flags, as `torch.distributed.run` of torch 2.16 has them; importing that would make --help wait."""
 
 import math
 import os
@@ -17,7 +17,7 @@ HELP = {
 }
 UNUSED = (  # flags that mean nothing on simulated hardware, and are passed on to a real torchrun
     *("rdzv-conf", "node-rank", "local-addr", "start-method", "event-log-handler", "logs-specs", "numa-binding"),
-    "signals-to-handle",
+    *("signals-to-handle", "exit-barrier-timeout"),
 )
 OF_LOG_FILES = (  # flags for torchrun's log files, which are accepted and ignored with a note
     *("log-dir", "redirects", "duplicate-stdout-filters", "duplicate-stderr-filters"),

@@ -54,11 +54,11 @@ def liblinear(loss):
     problem = setup(DUAL, *LOSSES[loss], *ROWS).problem
     rows, labels = problem.rows, problem.labels.numpy()
     matrix = sp.csr_matrix((rows.values.numpy(), rows.indices.numpy(), rows.indptr.numpy()))
-    same = {"C": 1 / (len(rows) * L2), "fit_intercept": False, "tol": 1e-10, "max_iter": 10**6, "random_state": 0}
+    same = {"fit_intercept": False, "tol": 1e-10, "max_iter": 10**6, "random_state": 0}
     if loss == "logistic":
-        fitted = LogisticRegression(solver="liblinear", **same).fit(matrix, labels)
+        fitted = LogisticRegression(solver="liblinear", alpha=len(rows) * L2, **same).fit(matrix, labels)
     else:
-        fitted = LinearSVC(loss=loss.replace(" ", "_"), dual=True, **same).fit(matrix, labels)
+        fitted = LinearSVC(loss=loss.replace(" ", "_"), dual=True, C=1 / (len(rows) * L2), **same).fit(matrix, labels)
     return value(problem, fitted.coef_[0])
 
 

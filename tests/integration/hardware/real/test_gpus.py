@@ -90,7 +90,7 @@ H100, V100 = Gpu("H100", 90), Gpu("V100", 70)
     ("built_for", "driver", "visible", "sentence"),
     [
         ("13.0", None, None, r"there is no NVIDIA driver"),
-        (None, Driver((13, 0), (H100,)), None, r"built without CUDA.*TORCH=cu130"),
+        (None, Driver((13, 0), (H100,)), None, r"built without CUDA.*TORCH=cu132"),
         ("13.0", Driver((12, 4), (H100,)), None, r"CUDA 13.0.*driver for CUDA 12.4.*TORCH=cu126.*whl/cu126"),
         ("13.0", Driver((11, 4), (V100,)), None, r"CUDA 13.0.*update the driver to 525"),
         ("12.6", Driver((12, 4)), "9", r"no GPU with CUDA_VISIBLE_DEVICES='9'"),

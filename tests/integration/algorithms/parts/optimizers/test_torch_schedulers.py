@@ -154,7 +154,7 @@ def test_the_baseline_steps_its_scheduler_after_as_many_samples_as_the_run():
         (typed(f"{TORCH}.ReduceLROnPlateau"), "needs `metrics` for its steps"),
         (typed(f"{TORCH}.OneCycleLR", "total_steps:4"), "total_steps=4, and the run has 5 steps"),
         (typed(f"{TORCH}.StepLR"), "cannot be made .*step_size"),
-        (typed(f"{TORCH}.StepLR", "step_size:0"), "ZeroDivisionError"),
+        (typed(f"{TORCH}.StepLR", "step_size:0"), "cannot be made .*ValueError.*step_size, but got 0"),
         (typed(f"{TORCH}.Nothing"), "schedule.name must name a scheduler"),
         (["algorithm/schedule=torch", "algorithm.schedule.interval=batch"], "interval must be step, epoch or"),
         (["algorithm/schedule=torch", "budget.epochs=null", "budget.seconds=1"], "leaves the number of samples open"),

@@ -16,6 +16,7 @@ from composed import execution
 from simulated_ranks import execute, machine, program, results
 
 from hardware.simulated.watchdog import stuck_ranks
+from hardware.simulated.watchdog.stacks import is_taking_lock
 from hardware.simulated.watchdog.thread_states import can_read_states
 from harness.core.contract.monitor import Monitor
 from harness.errors import WorkerFailed
@@ -37,7 +38,6 @@ def test_ranks_may_wait_inside_a_cached_property():
             return float(ones)
 
     assert results(lambda worker: Summed().total, 3) == [3, 3, 3]
-    assert "lock" not in vars(cached_property)
 
 
 @pytest.mark.parametrize("algorithm", ["hogwild", "svrg"])
@@ -50,6 +50,20 @@ def test_casts_of_a_shared_model_have_the_times_and_values_that_they_have_withou
     assert (cached.failure, plain.failure) == (None, None)
     assert cached.workers == plain.workers
     assert torch.equal(cached.observations[-1].parameters, plain.observations[-1].parameters)
+
+
+def test_only_the_entry_of_a_with_statement_counts_as_taking_a_lock():
+    answers = []
+
+    class Asking:
+        def ask(self, *_):
+            answers.append(is_taking_lock(sys._getframe(1)))
+
+        __enter__ = __exit__ = ask
+
+    with Asking():
+        Asking().ask()
+    assert answers == [True, False, False]
 
 
 def hold_across_a_barrier(lock):

@@ -9,6 +9,7 @@ from own_models import by_twinclock, checked
 from safetensors.torch import load_file
 from small_study import run_study, write_study
 from torch import nn
+from torch.jit._script import script  # this is `torch.jit.script` up to torch 2.15
 
 from harness.errors import UserError
 
@@ -20,12 +21,12 @@ def eager() -> nn.Module:
 
 
 def scripted() -> nn.Module:
-    return torch.jit.script(eager())
+    return script(eager())
 
 
 def with_scripted_layer() -> nn.Module:
     model = eager()
-    model[4] = torch.jit.script(model[4])
+    model[4] = script(model[4])
     return model
 
 
@@ -59,7 +60,7 @@ criterion = nn.functional.mse_loss
 @pytest.mark.slow
 def test_real_workers_save_the_same_weights(tmp_path: Path) -> None:
     weights = []
-    for name, wrapper in (("eager", ""), ("scripted", "torch.jit.script")):
+    for name, wrapper in (("eager", ""), ("scripted", "torch.jit._script.script")):
         (tmp_path / name).mkdir()
         write_study(tmp_path / name, SCRIPT.replace("WRAP", wrapper))
         run_study(tmp_path / name, "hardware=cpu checkpoint.every_epochs=1")
