@@ -25,12 +25,11 @@ is due, so before the end of the run the evaluated shards of a replica may be on
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import compress
-from typing import ClassVar
+from typing import ClassVar, override
 
 import numpy as np
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.base import Preflight
 from algorithms.parts.mixing.matrices import Mixing

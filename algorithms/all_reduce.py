@@ -13,10 +13,9 @@ Gradients may be compressed. With error feedback every worker follows EF-SGD (Ka
 """
 
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import ClassVar, override
 
 import torch.distributed as dist
-from typing_extensions import override
 
 from twinclock import Combining, DataParallel, Mean, Problem, Worker, optional
 

@@ -14,11 +14,10 @@ A replica ends its period early before an absence, and pulls x when it returns.
 """
 
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import ClassVar, override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.flat import flat_parameters
 from algorithms.parts.compression.bits import join_bytes

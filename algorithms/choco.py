@@ -14,9 +14,7 @@ With `algorithm/inner` a group of workers takes the place of worker i, and each 
 """
 
 from dataclasses import dataclass
-from typing import ClassVar
-
-from typing_extensions import override
+from typing import ClassVar, override
 
 from twinclock import (
     Compression,

@@ -19,11 +19,10 @@ sample that is drawn stands for the features from floor(i d / n) up to, but excl
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
-from typing import ClassVar
+from typing import ClassVar, override
 
 import numpy as np
 import torch
-from typing_extensions import override
 
 from algorithms.flat import flat_parameters
 from algorithms.parts.shared_memory.full_gradient import linear_kernel

@@ -12,12 +12,11 @@ from autograd hooks, and waits for them before `backward()` returns. A single wo
 
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
-from typing import ClassVar
+from typing import ClassVar, override
 
 import torch
 from torch import nn
 from torch.nn.parallel import DistributedDataParallel
-from typing_extensions import override
 
 from algorithms.base import Preflight
 from algorithms.parts.compression.ddp_hooks import WHOLE_STEPS, check_hook, register_hook

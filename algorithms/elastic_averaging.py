@@ -21,11 +21,10 @@ With `algorithm/inner` a group of workers takes the place of worker i. Its leade
 """
 
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import ClassVar, override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.flat import flat_parameters
 from algorithms.parts.compression.bits import join_bytes

@@ -11,11 +11,10 @@ workers. Deviations: there are no adversarial examples, and no variance is predi
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import zip_longest
-from typing import ClassVar
+from typing import ClassVar, override
 
 import numpy as np
 import torch
-from typing_extensions import override
 
 from algorithms.base import Baseline, Takes
 from algorithms.flat import flat_parameters

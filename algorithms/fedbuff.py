@@ -14,12 +14,11 @@ change arrives or, if no client is training, when one becomes available.
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import Any, ClassVar, override
 
 import numpy as np
 import torch
 from torch import nn
-from typing_extensions import override
 
 from algorithms.flat import flat_parameters
 from algorithms.parts.federation.availability import find_contained

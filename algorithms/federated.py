@@ -25,11 +25,10 @@ ends is finished, since a part of its clients would get the weight of all.
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import Any, ClassVar, override
 
 import numpy as np
 import torch
-from typing_extensions import override
 
 from algorithms.flat import flat_parameters
 from algorithms.parts.combining.combiner import Combiner

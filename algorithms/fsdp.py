@@ -23,9 +23,7 @@ keep fewer rows or none. A single worker sends nothing. `parts/fsdp/blocks.py` c
 # mypy: disable-error-code="misc"
 
 from dataclasses import dataclass, replace
-from typing import Literal
-
-from typing_extensions import override
+from typing import Literal, override
 
 from algorithms.base import Axis
 from algorithms.parts.float8.settings import Float8Settings

@@ -13,10 +13,10 @@ layers is gathered all at once.
 
 from dataclasses import dataclass
 from functools import partial
+from typing import override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.base import Axis, Preflight
 from algorithms.parts.fsdp.plain_layers import LayerShard, ShardedModel, Weighted, allocate_vector
@@ -64,7 +64,7 @@ class PlainFSDP(SplitAlgorithm):
                 model.step(self.learning_rate * self.schedule.at(worker))
             worker.observe(model.shards.kept, samples=len(batch), part=model.part)
 
-    def _compute_gradient(self, model: "ShardedModel[Layer]", batch: Samples, weighted: Weighted) -> None:
+    def _compute_gradient(self, model: ShardedModel[Layer], batch: Samples, weighted: Weighted) -> None:
         """Set the gradient of this worker's shards to its sum over all workers."""
         model.root.gather(with_gradient=True)
         outputs: list[torch.Tensor] = []  # `_run_forward` fills it, since `weighted` hands back only the loss
@@ -76,14 +76,14 @@ class PlainFSDP(SplitAlgorithm):
             gradient = layer.backward(gradient)
         model.root.reduce()
 
-    def _compute_loss(self, model: "ShardedModel[Layer]", batch: Samples) -> torch.Tensor:
+    def _compute_loss(self, model: ShardedModel[Layer], batch: Samples) -> torch.Tensor:
         """Run only the forward pass. `accumulating` needs that if it has no other way to count a batch's labels."""
         model.root.gather()
         with self.autocasting(model.gradient.device):
             return _run_forward(model, batch, [])
 
 
-def _run_forward(model: "ShardedModel[Layer]", batch: Samples, outputs: list[torch.Tensor]) -> torch.Tensor:
+def _run_forward(model: ShardedModel[Layer], batch: Samples, outputs: list[torch.Tensor]) -> torch.Tensor:
     """Return the loss, and append the last layer's outputs to `outputs`, detached from the layers."""
     if not model.layers:  # the model is not a chain of layers, so the root holds all parameters
         return model.problem.loss(model.root.module, batch)

@@ -9,10 +9,9 @@ With `algorithm/inner` a group of workers takes the place of worker i, and each 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, ClassVar
+from typing import Any, ClassVar, override
 
 import torch
-from typing_extensions import override
 
 from twinclock import (
     Compression,

@@ -13,9 +13,7 @@ the gradient back for the CPU to subtract.
 """
 
 from dataclasses import dataclass
-from typing import ClassVar
-
-from typing_extensions import override
+from typing import ClassVar, override
 
 from twinclock import (
     GradientAlgorithm,

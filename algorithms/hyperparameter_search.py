@@ -19,12 +19,11 @@ import math
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import product
-from typing import Any, ClassVar, Literal
+from typing import Any, ClassVar, Literal, override
 
 import numpy as np
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.base import Baseline, Takes
 from algorithms.flat import flat_parameters

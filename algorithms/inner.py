@@ -11,9 +11,7 @@ is the same as if each replica were one worker that trains on the replica's whol
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import ClassVar, TypeVar
-
-from typing_extensions import override
+from typing import ClassVar, TypeVar, override
 
 from algorithms.base import Axis, Preflight
 from algorithms.fsdp import FSDPSettings

@@ -25,11 +25,10 @@ With H = 1 and plain or heavy-ball inner steps this is `all_reduce`, because bot
 """
 
 from dataclasses import dataclass
-from typing import ClassVar, Literal
+from typing import ClassVar, Literal, cast, override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from twinclock import (
     Axis,
@@ -142,7 +141,7 @@ class LocalSGD(OuterAlgorithm):
             return None
         first = replica.index - replica.index % self.group_size
         members = range(first, min(first + self.group_size, replica.count))
-        return dist.new_group(list(map(replica.peer, members)), use_local_synchronization=True)
+        return cast(dist.ProcessGroup, dist.new_group(list(map(replica.peer, members)), use_local_synchronization=True))
 
     @override
     def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:

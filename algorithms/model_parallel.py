@@ -9,8 +9,7 @@ At any time one worker computes, and the others wait. It is the baseline of pipe
 """
 
 from dataclasses import dataclass
-
-from typing_extensions import override
+from typing import override
 
 from algorithms.base import Axis
 from algorithms.parts.optimizers.built_in import Optimizer

@@ -17,9 +17,7 @@ Among the workers of a stage, groups of `mesh.expert` workers divide the experts
 # mypy: disable-error-code="misc"
 
 from dataclasses import dataclass
-from typing import Literal
-
-from typing_extensions import override
+from typing import Literal, override
 
 from algorithms.parts.experts.split import Dispatch, Skew
 from algorithms.parts.float8.settings import Float8Settings

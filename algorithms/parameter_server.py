@@ -27,9 +27,7 @@ pushes and pulls, and scatters the weights.
 """
 
 from dataclasses import dataclass
-from typing import ClassVar, Literal
-
-from typing_extensions import override
+from typing import ClassVar, Literal, override
 
 from twinclock import (
     Combining,

@@ -18,9 +18,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from typing import ClassVar, TypeVar
-
-from typing_extensions import override
+from typing import ClassVar, TypeVar, override
 
 from algorithms.base import Axis, Preflight
 from algorithms.parts.optimizers.built_in import Optimizer

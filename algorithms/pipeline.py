@@ -13,8 +13,7 @@ With one micro-batch this is model parallelism (`model_parallel.py`): at any tim
 """
 
 from dataclasses import dataclass
-
-from typing_extensions import override
+from typing import override
 
 from algorithms.base import Axis
 from algorithms.parts.float8.settings import Float8Settings

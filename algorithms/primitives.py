@@ -18,11 +18,10 @@ its repetitions. Nothing is trained.
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from statistics import median
-from typing import ClassVar
+from typing import ClassVar, override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.base import Baseline
 from twinclock import Algorithm, Count, Preflight, Problem, Worker, require

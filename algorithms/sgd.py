@@ -9,10 +9,9 @@ With all samples in every update this is gradient descent (Cauchy 1847).
 """
 
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import ClassVar, override
 
 import torch
-from typing_extensions import override
 
 from algorithms.base import Takes
 from algorithms.flat import flat_parameters

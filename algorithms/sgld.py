@@ -14,10 +14,9 @@ follows `schedule`.
 
 import math
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import ClassVar, override
 
 import torch
-from typing_extensions import override
 
 from algorithms.base import Takes
 from harness.kernels.langevin import LangevinKernel

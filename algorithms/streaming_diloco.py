@@ -16,10 +16,9 @@ With two fragments, a delay and mixing, it gave the weights of `torchft.local_sg
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import ClassVar, Literal
+from typing import ClassVar, Literal, override
 
 import torch
-from typing_extensions import override
 
 from algorithms.parts.replica.fragments import fragments_of
 from algorithms.parts.replica.weights import Weights

@@ -17,10 +17,9 @@ import math
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import ClassVar
+from typing import ClassVar, override
 
 import torch
-from typing_extensions import override
 
 from algorithms.flat import flat_parameters
 from algorithms.parts.replica.flat import FlatReplica

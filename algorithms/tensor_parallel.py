@@ -12,8 +12,7 @@ model. Layers that are not split are computed by every worker.
 """
 
 from dataclasses import dataclass
-
-from typing_extensions import override
+from typing import override
 
 from algorithms.base import Axis
 from algorithms.parts.float8.settings import Float8Settings

@@ -17,11 +17,10 @@ worker; with `zero1_plain` one rank stands for all.
 
 from dataclasses import dataclass
 from types import SimpleNamespace
-from typing import Any, ClassVar
+from typing import Any, ClassVar, override
 
 import torch.distributed as dist
 from torch.distributed.optim import ZeroRedundancyOptimizer
-from typing_extensions import override
 
 from algorithms.base import Preflight
 from algorithms.parts.optimizers.coupling import takes_whole_model

@@ -11,10 +11,9 @@ as with `all_reduce`. The model is one vector, padded with zeros to P equal shar
 """
 
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import ClassVar, override
 
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.parts.optimizers.coupling import takes_whole_model
 from algorithms.parts.replica.data_parallel import ShardedOptimizerState

@@ -143,7 +143,7 @@ class Experiment:
         """Return the rows of the last run of all cases."""
         return [json.loads(line) for line in self.results.read_text(encoding="utf-8").splitlines()]
 
-    def changed(self, settings: Sequence[str]) -> "Experiment":
+    def changed(self, settings: Sequence[str]) -> Experiment:
         """Return the same experiment with other settings in every case; its files go to runs/experiments.
 
         Raises:

@@ -7,6 +7,7 @@ of that shard in the other replicas.
 
 import statistics
 import time
+from typing import cast
 
 import torch
 import torch.distributed as dist
@@ -43,7 +44,9 @@ def join_shard_holders(program: Program, rank: int, num_ranks: int) -> dist.Proc
     """Return the process group of the workers that hold this worker's shard; None if it is the default group."""
     size = program.preflight.replica_size  # the number of workers that split one replica
     holders = list(range(rank % size, program.workers(num_ranks), size))
-    return None if len(holders) == dist.get_world_size() else dist.new_group(holders, use_local_synchronization=True)
+    if len(holders) == dist.get_world_size():
+        return None
+    return cast(dist.ProcessGroup, dist.new_group(holders, use_local_synchronization=True))
 
 
 def measure_averaging_s(program: Program, place: Place) -> float:

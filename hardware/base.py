@@ -206,11 +206,11 @@ class Hardware(Component, ABC):
         """The reason why this hardware cannot run a model of fake tensors; empty if it can."""
         return "computes with values"
 
-    def sequential(self) -> "Hardware":
+    def sequential(self) -> Hardware:
         """Return the same hardware with one worker and no parallelism, for the sequential baseline."""
         return replace(self, num_workers=1)
 
-    def without_interleaving(self) -> "Hardware":
+    def without_interleaving(self) -> Hardware:
         """Return this hardware with the memory policy `first_touch` in place of `interleave`; `bind` stays.
 
         Interleaving would put most pages of a single worker on other sockets, and so inflate every speedup over it.
@@ -219,11 +219,11 @@ class Hardware(Component, ABC):
         local: dict[str, Any] = {"memory_policy": "first_touch"}
         return replace(self, **local) if is_interleaved else self
 
-    def place_servers(self, first_server: int) -> "Hardware":
+    def place_servers(self, first_server: int) -> Hardware:
         """Return this hardware with the servers, the ranks from `first_server` on, at their configured site or rack."""
         return self
 
-    def move_servers(self, servers: range, have_own_hosts: bool) -> "Hardware":
+    def move_servers(self, servers: range, have_own_hosts: bool) -> Hardware:
         """Return this hardware with the servers on CPUs, either of the workers' hosts or of one extra host each."""
         return self
 
@@ -266,17 +266,17 @@ class Hardware(Component, ABC):
             UserError: naming the setting, and what would work.
         """
 
-    def even(self) -> "Hardware":
+    def even(self) -> Hardware:
         """Return this hardware without stragglers, jitter, deaths and background traffic, as predictions assume."""
         return self
 
-    def without_stragglers(self) -> "Hardware":
+    def without_stragglers(self) -> Hardware:
         """Return this hardware without the stragglers, slowdowns and deaths that its settings inject."""
         injected = {setting.name for setting in fields(self)} & {"stragglers", "slowdowns", "deaths"}
         healthy: dict[str, Any] = {name: {} for name in injected if getattr(self, name)}
         return replace(self, **healthy) if healthy else self
 
-    def extend_timeout(self, seconds: float) -> "Hardware":
+    def extend_timeout(self, seconds: float) -> Hardware:
         """Return this hardware with a `timeout_s` that is longer by `seconds`, if it has that setting."""
         timeout_s = getattr(self, "timeout_s", None)
         longer: dict[str, Any] = {} if timeout_s is None else {"timeout_s": timeout_s + seconds}

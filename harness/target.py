@@ -81,7 +81,7 @@ class Target(Component):
         require(is_valid, "target.resolution", "must lie between 0.001 and 1, or be null", self.resolution)
 
     @classmethod
-    def of(cls, summary: _Row) -> "Target":
+    def of(cls, summary: _Row) -> Target:
         """Return the target of a recorded run. Runs of earlier versions name no metric."""
         metric = summary.get("target/metric", LOSS)
         return cls(None, metric, summary.get("target/value"), summary.get("target/mode", "min"))

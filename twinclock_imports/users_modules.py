@@ -18,7 +18,7 @@ class NameClash(ImportError):
     """A module of the user's and one of Twinclock's have the same full name, and one process needs both."""
 
     @classmethod
-    def of(cls, users: ModuleSpec) -> "NameClash":
+    def of(cls, users: ModuleSpec) -> NameClash:
         """Return the error for a module of the user's."""
         path = Path(next(iter(users.submodule_search_locations or ()), None) or str(users.origin)).absolute()
         return cls(

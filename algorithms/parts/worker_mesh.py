@@ -71,14 +71,14 @@ class WorkerMesh:
         if len(key) == dist.get_world_size():
             return cast(dist.ProcessGroup, dist.group.WORLD)
         if key not in self._groups:
-            self._groups[key] = dist.new_group(list(ranks), use_local_synchronization=True)
+            self._groups[key] = cast(dist.ProcessGroup, dist.new_group(list(ranks), use_local_synchronization=True))
         return self._groups[key]
 
     def group_or_none(self, *names: str) -> dist.ProcessGroup | None:
         """Return the process group along the named axes; None if it would have only this worker."""
         return self.group(*names) if prod(map(self.size, names)) > 1 else None
 
-    def of_experts(self, size: int) -> "WorkerMesh":
+    def of_experts(self, size: int) -> WorkerMesh:
         """Return the mesh that layers of experts use, which shares this one's process groups.
 
         Along "expert", `size` neighbouring workers of a stage divide the experts. Workers along "expert_data" hold the
@@ -103,7 +103,7 @@ class WorkerMesh:
         return self.group(*self._averaged)
 
     @classmethod
-    def of_all_ranks(cls) -> "WorkerMesh | None":
+    def of_all_ranks(cls) -> WorkerMesh | None:
         """Return the mesh in which all ranks are data parallel; None without a process group."""
         return cls([Axis(dist.get_world_size(), name="data")], dist.get_rank()) if dist.is_initialized() else None
 

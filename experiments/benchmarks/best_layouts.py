@@ -62,7 +62,7 @@ def ranked_first(rows: list[Row], settings: list[str]) -> dict[str, Any]:
     for row in rows:
         try:
             predicted.append((compared(row, settings), row))
-        except (Unsupported, UserError):
+        except Unsupported, UserError:
             continue
         print(_describe_layout(row), row["step_s"], predicted[-1][0], file=sys.stderr)
     fitting = [(prediction, row) for prediction, row in predicted if prediction.fits]

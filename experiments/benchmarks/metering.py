@@ -19,9 +19,9 @@ import tempfile
 import time
 from itertools import pairwise
 from pathlib import Path
+from typing import override
 
 import torch
-from typing_extensions import override
 
 from hardware.launcher.common.options import Options
 from hardware.launcher.common.script import Script

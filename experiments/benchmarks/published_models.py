@@ -2,11 +2,11 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import override
 
 import torch
 from torch import nn
 from torch.nn.functional import dropout, gelu, scaled_dot_product_attention
-from typing_extensions import override
 
 from harness.problems.built_in.llama import Llama
 from harness.rules import BelowOne
@@ -52,7 +52,7 @@ class TiedLlama(Llama):
 class GptBlock(nn.Module):
     """A block of GPT-3 (Brown et al., arXiv:2005.14165). It computes the heads and hidden units that its worker has."""
 
-    def __init__(self, problem: "Gpt", device: torch.device) -> None:
+    def __init__(self, problem: Gpt, device: torch.device) -> None:
         super().__init__()
         width = problem.width
         placement = {"dtype": getattr(torch, problem.dtype), "device": device}

@@ -7,12 +7,11 @@ It is for fake tensors: tensor parallelism cuts its joined matrices without rega
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, override
 
 import torch
 from torch import Tensor, nn
 from torch.nn.functional import scaled_dot_product_attention, silu
-from typing_extensions import override
 
 from experiments.benchmarks.published_models import TiedLlama
 from harness.problems.built_in.llama import Llama

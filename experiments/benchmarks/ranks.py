@@ -27,10 +27,8 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, fields
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 from unittest.mock import patch
-
-from typing_extensions import override
 
 from hardware.real.transport import progress
 from harness.core.program.program import Program, Rank

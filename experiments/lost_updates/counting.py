@@ -2,10 +2,10 @@
 
 from dataclasses import dataclass, fields, replace
 from functools import cached_property
+from typing import override
 
 import torch
 from torch import nn
-from typing_extensions import override
 
 from algorithms.parts.shared_memory.shared_model import SharedModelAlgorithm
 from harness.errors import UserError, require
@@ -26,7 +26,7 @@ class Counting(Problem):
     counted: Problem
 
     @classmethod
-    def of(cls, problem: Problem) -> "Counting":
+    def of(cls, problem: Problem) -> Counting:
         """Return the counting problem with the settings of `problem`."""
         return cls(**{field.name: getattr(problem, field.name) for field in fields(Problem)}, counted=problem)
 

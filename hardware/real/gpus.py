@@ -10,10 +10,9 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, fields, replace
 from functools import cached_property
-from typing import Any, ClassVar, Literal
+from typing import Any, ClassVar, Literal, override
 
 import torch
-from typing_extensions import override
 
 from hardware.base import Execution, Hardware, crowd
 from hardware.real.cores import cuda, nccl_memory

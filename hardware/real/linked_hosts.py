@@ -9,9 +9,7 @@ import shutil
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, fields, replace
 from functools import cached_property
-from typing import Any, ClassVar
-
-from typing_extensions import override
+from typing import Any, ClassVar, override
 
 from hardware.base import Execution, Hardware, crowd
 from hardware.real.control.stragglers import check_stragglers

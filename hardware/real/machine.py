@@ -4,9 +4,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Any, ClassVar, Self
-
-from typing_extensions import override
+from typing import Any, ClassVar, Self, override
 
 from hardware.base import Execution, Hardware, PinPolicy, check_memory_policy, crowd
 from hardware.real.control.stragglers import check_stragglers

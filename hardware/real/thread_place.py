@@ -5,11 +5,10 @@ from array import array
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, override
 
 import numpy as np
 import torch
-from typing_extensions import override
 
 from hardware.real.control.host_place import HostPlace
 from hardware.real.control.locks import held

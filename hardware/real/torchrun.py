@@ -10,9 +10,7 @@ import re
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, field, fields, replace
 from functools import cached_property
-from typing import Any, ClassVar, Literal
-
-from typing_extensions import override
+from typing import Any, ClassVar, Literal, override
 
 from hardware.base import Execution, Hardware, PinPolicy
 from hardware.real.control.stragglers import check_stragglers

@@ -11,9 +11,7 @@ and where the model is wrong.
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Self
-
-from typing_extensions import override
+from typing import TYPE_CHECKING, Self, override
 
 from hardware.base import Execution
 from hardware.simulated.execution.averaging import simulate_averaging_s

@@ -27,7 +27,7 @@ from twinclock_imports import ROOT
 from twinclock_imports.shared_names import BEGIN
 
 # A key is the `surroundings` stamp of a finished run. Its value is the idle server, or None if the next run starts one.
-_idle: dict[str, "_Server | None"] = {}
+_idle: dict[str, _Server | None] = {}
 
 
 def surroundings(path: list[str]) -> str:
@@ -57,7 +57,7 @@ def stop() -> None:
 
 
 @contextmanager
-def forked(stamp: str, request: str, environment: dict[str, str]) -> Iterator["Forked | None"]:
+def forked(stamp: str, request: str, environment: dict[str, str]) -> Iterator[Forked | None]:
     """Yield a forked process that runs `request`; None if the caller has to start a new process itself."""
     try:
         server = _idle.pop(stamp) or _Server(request, environment)
@@ -139,7 +139,7 @@ class Forked:
                 raise subprocess.TimeoutExpired("twinclock.run", timeout or 0.0)
             try:
                 self.returncode = int(self._connection.recv())
-            except (EOFError, ConnectionError):  # the server was killed
+            except EOFError, ConnectionError:  # the server was killed
                 return -signal.SIGKILL
         return self.returncode
 

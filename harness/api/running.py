@@ -196,7 +196,7 @@ def _wait_for_process(process: Process, quiet: bool) -> tuple[int, str]:
         try:
             process.wait(STOP_S)
             _relay_output(process, quiet)
-        except (KeyboardInterrupt, subprocess.TimeoutExpired):
+        except KeyboardInterrupt, subprocess.TimeoutExpired:
             os.killpg(process.pid, signal.SIGKILL)
         raise
     return process.wait(), output

@@ -123,7 +123,7 @@ class Deadlines:
                 if counted_s > limit_s * self._slowness * self._patience:
                     raise _NoAnswer(f"had not ended after {time.monotonic() - begin_s:.0f} s")
             result, error = connection.recv()
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             raise _NoAnswer("lost its process, which has crashed or was killed") from None
         if error is not None:
             raise error

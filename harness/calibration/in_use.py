@@ -145,7 +145,7 @@ def restore_calibration_(config: DictConfig) -> bool:
         manifest = Record(invocation.directory).manifest()
         recorded = manifest["config"]["hardware"]
         layout = [*manifest["tags"][:2], recorded["num_workers"]]  # the first tags name the algorithm and the hardware
-    except (UserError, KeyError):  # no run has begun there
+    except UserError, KeyError:  # no run has begun there
         return False
     if layout != [invocation.choices["algorithm"], invocation.choices["hardware"], config.hardware.num_workers]:
         return False

@@ -8,12 +8,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import count
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple, override
 
 import numpy as np
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.base import Algorithm, Baseline
 from hardware.simulated.machine import Simulated

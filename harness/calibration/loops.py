@@ -12,10 +12,9 @@ from dataclasses import dataclass
 from itertools import pairwise, product
 from statistics import fmean, median
 from timeit import repeat
-from typing import ClassVar
+from typing import ClassVar, override
 
 import torch
-from typing_extensions import override
 
 from algorithms.base import Algorithm, Baseline
 from hardware.base import Hardware

@@ -11,10 +11,9 @@ previous slice, and shares these numbers as the *plan* of the next cycle. A plan
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import count, islice
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple, override
 
 import torch
-from typing_extensions import override
 
 from algorithms.base import Baseline
 from algorithms.sgd import SGD

@@ -5,11 +5,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 from statistics import mean, median
-from typing import ClassVar
+from typing import ClassVar, override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.base import Algorithm, Baseline
 from hardware.base import Hardware

@@ -22,7 +22,7 @@ class Ratings:
     def __len__(self) -> int:
         return len(self.values)
 
-    def __getitem__(self, which: np.ndarray) -> "Ratings":
+    def __getitem__(self, which: np.ndarray) -> Ratings:
         return Ratings(self.users[which], self.items[which], self.values[which])
 
 

@@ -83,7 +83,7 @@ def pieces(path: Path, report: Callable[[float], None] = lambda fraction: None) 
             report(file.tell() / size if size else 0.0)
 
 
-def read_lines(path: Path) -> Generator[str, None, None]:
+def read_lines(path: Path) -> Generator[str]:
     """Yield the lines of a table, without the invisible characters that editors and spreadsheets add.
 
     Raises:

@@ -37,7 +37,7 @@ _OTHERS = {
 _TAR = slice(257, 262)  # the position of a tar archive's signature
 
 
-def unpacked(file: IO[bytes], allowed: bytes = b"") -> "io.BufferedReader[Any]":
+def unpacked(file: IO[bytes], allowed: bytes = b"") -> io.BufferedReader[Any]:
     """Return the decompressed bytes of a file, also if it was compressed more than once.
 
     Args:

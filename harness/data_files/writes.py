@@ -31,7 +31,7 @@ _UNFINISHED = "files.jsonl"  # each line has a path and a stamp
 _LIST = "writing"  # the name of a process's list has this word, its host and its id
 
 _last_opened: dict[Calls, tuple[str, str]] = {}  # the last path that these calls have opened, and its stamp before that
-_open_files: "_OpenFiles | None" = None  # set only within `watch_writes`
+_open_files: _OpenFiles | None = None  # set only within `watch_writes`
 
 
 class _OpenFiles:

@@ -49,7 +49,7 @@ class Shape(_Sizes):
     def __repr__(self) -> str:
         return f"Shape({', '.join(f'{axis}={size}' for axis, size in self.sizes.items())})"
 
-    def _replace(self, **sizes: int) -> "Shape":
+    def _replace(self, **sizes: int) -> Shape:
         return Shape(**self.sizes | sizes)
 
     @property
@@ -72,7 +72,7 @@ class Shape(_Sizes):
         """The number of workers that hold the same parameters, or shard them by FSDP or ZeRO-1."""
         return self.context * self.data
 
-    def coordinates(self, rank: int) -> "Shape":
+    def coordinates(self, rank: int) -> Shape:
         """Return a worker's coordinate along each axis, from 0.
 
         >>> Shape(tensor=2, data=3, pipeline=2).coordinates(7)

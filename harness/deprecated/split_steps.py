@@ -117,7 +117,8 @@ def _describe_shape(algorithm: Parallel3D, shape: Shape) -> Parallelism:
     """Describe an algorithm by its fields alone, since it may be a copy of an earlier `parallel_3d.py`."""
     names = {each.name for each in fields(MeshSettings)} & {each.name for each in fields(Parallelism)}
     settings = {name: value for name, value in vars(algorithm).items() if name in names}
-    return Parallelism(axes=shape.axes(), **settings | {"mesh": Mesh(**shape.sizes)})
+    settings["mesh"] = Mesh(**shape.sizes)
+    return Parallelism(axes=shape.axes(), **settings)
 
 
 def uses_sequence_parallel(self: Parallel3D, problem: Problem, shape: Shape) -> bool:

@@ -72,7 +72,7 @@ def try_preemption(descriptor: int, pid: int) -> Iterator[bool]:
     """Yield whether a process is outside `forbid_preemption`. If so, it stays outside until this block ends."""
     try:
         fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, _PROCESS_OFFSET + pid)
-    except (BlockingIOError, PermissionError):  # POSIX allows both
+    except BlockingIOError, PermissionError:  # POSIX allows both
         yield False
         return
     try:

@@ -69,7 +69,7 @@ def find_driver(library: str = "libcuda.so.1") -> Driver | None:
             return None
         has_failed = cuda.cuInit(0) or cuda.cuDeviceGetCount(ctypes.byref(count))
         gpus = [] if has_failed else [_read_gpu(cuda, number) for number in range(count.value)]
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         return None
     return Driver((version.value // 1000, version.value % 1000 // 10), tuple(filter(None, gpus)))
 

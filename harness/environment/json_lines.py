@@ -72,7 +72,7 @@ def parse_lines(content: bytes, parse: Callable[[bytes], Any] = json.loads) -> L
     for number, line in enumerate(whole, 1):
         try:
             entries.append(parse(line))
-        except (ValueError, TypeError, KeyError):
+        except ValueError, TypeError, KeyError:
             if line.strip():
                 damaged.append(number)
     return Lines(entries, damaged, length_bytes=len(content) - len(torn))

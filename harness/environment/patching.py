@@ -14,7 +14,7 @@ from typing import Any, Self
 from harness.errors import UserError
 
 _ABSENT = object()
-_applied: dict["Patch", None] = {}  # an ordered set; it is global, as the libraries are
+_applied: dict[Patch, None] = {}  # an ordered set; it is global, as the libraries are
 
 
 class Patch:

@@ -33,7 +33,7 @@ def read_allocated_bytes(pid: int) -> int:
         status = Path(f"/proc/{pid}/status").read_bytes() if is_linux() else b""
         sizes_kib = re.findall(rb"Rss(?:Anon|Shmem):\s*(\d+)", status)
         return 1024 * sum(map(int, sizes_kib)) or psutil.Process(pid).memory_info().rss
-    except (OSError, psutil.Error):
+    except OSError, psutil.Error:
         return 0
 
 

@@ -41,7 +41,7 @@ def is_cut_off(path: Path) -> bool:
     """Return whether a file is shorter than it was when it was sealed."""
     try:
         return path.stat().st_size < int(_locate_seal(path).read_bytes().partition(b" ")[0])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

@@ -60,7 +60,7 @@ def pin(cpus: Iterable[int]) -> bool:
     """Bind the calling thread to hardware threads if the system allows it, and return whether it did."""
     try:
         os.sched_setaffinity(0, cpus)
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return False
     return True
 
@@ -103,7 +103,7 @@ def read_sysctl(name: str) -> str:
         return ""
     try:
         return subprocess.run(["sysctl", "-n", name], capture_output=True, text=True, check=True).stdout.strip()
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return ""
 
 

@@ -152,7 +152,7 @@ def __getattr__(name: str) -> Any:
 def _find(module: str, name: str) -> Any:
     try:
         return attrgetter(name)(import_module(module))
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return _GONE
 
 

@@ -49,7 +49,7 @@ class Access:
     quantum: float = 0.0
     delay_s: float = 0.0
 
-    def agrees(self, other: "Access") -> bool:
+    def agrees(self, other: Access) -> bool:
         """Return whether both are equal and use the same locks."""
         return self == other and self.words.data_ptr() == other.words.data_ptr()
 

@@ -95,11 +95,11 @@ class Kernel(ABC):
         arrays = {"indptr": data.indptr, **data.by_nonzero, **data.by_sample}
         return {f"{self.rows_name}: {name}": array for name, array in arrays.items()}
 
-    def over(self, data: RowData) -> "Kernel":
+    def over(self, data: RowData) -> Kernel:
         """Return the same updates over other rows, which have the coordinates and the array names of `row_data`."""
         raise NotImplementedError
 
-    def renumbered(self, places: torch.Tensor, num_coordinates: int) -> "Kernel":
+    def renumbered(self, places: torch.Tensor, num_coordinates: int) -> Kernel:
         """Return the same updates for a model that stores coordinate j at places[j].
 
         Args:
@@ -147,7 +147,7 @@ class Kernel(ABC):
         """Whether its compiled code is cached: not for users' kernels, as changes in other files would go unnoticed."""
         return type(self).__module__.startswith("harness.kernels.")
 
-    def agrees(self, other: "Kernel") -> bool:
+    def agrees(self, other: Kernel) -> bool:
         """Return whether both are the same update of the same data in the same memory."""
         if self is other:
             return True

@@ -19,12 +19,11 @@ x_ij^2 + l2 and c bounds l''.
 """
 
 import math
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple, override
 
 import numpy as np
 import torch
 from numba import njit
-from typing_extensions import override
 
 from harness.kernels.functions import define
 from harness.kernels.native import inlined, prefetch
@@ -64,7 +63,7 @@ class DualKernel(OnRows):
         self.relative_sample_cost = 18.0 if linear.loss_code == LOGISTIC else 0.0  # Newton steps to a root
 
     @override
-    def native(self) -> "_Dual":
+    def native(self) -> _Dual:
         linear = self.linear
         rows = self.rows
         parts = (rows.indptr, rows.indices, rows.values, linear.labels, rows.squared_norms, self.dual)
@@ -91,7 +90,7 @@ class PrimalKernel(OnRows):
         self.weights = weights
 
     @override
-    def native(self) -> "_Primal":
+    def native(self) -> _Primal:
         linear = self.linear
         columns = self.rows
         parts = (columns.indptr, columns.indices, columns.values, linear.labels, columns.squared_norms, self.weights)

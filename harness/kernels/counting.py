@@ -6,11 +6,10 @@ Starting from zero with a step of 1, each parameter ends as the number of additi
 exact up to 2^24 in float32 and 2^53 in float64.
 """
 
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple, override
 
 import numpy as np
 import torch
-from typing_extensions import override
 
 from harness.kernels.base import Kernel
 from harness.kernels.functions import define
@@ -45,7 +44,7 @@ class CountingKernel(Kernel):
         return self._num_coordinates
 
     @override
-    def native(self) -> "_Counting":
+    def native(self) -> _Counting:
         return _Counting(self._indptr.numpy(), self._indices.numpy(), self.block)
 
 

@@ -9,13 +9,12 @@ split over the entries of a row and of a column: r_u = entries / entries of row 
 `write` multiplies it with L_u and R_v as they are by then. A coordinate is one row of L or R.
 """
 
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple, override
 
 import numpy as np
 import torch
 from numba import njit, types
 from numba.extending import overload
-from typing_extensions import override
 
 from harness.kernels.base import Kernel
 from harness.kernels.functions import define
@@ -68,7 +67,7 @@ class FactorizationKernel(Kernel):
         return self.num_rows
 
     @override
-    def native(self) -> "_Factors":
+    def native(self) -> _Factors:
         views = (part.numpy() for part in (self.indptr, self.indices, self.values, self.rarity))
         return _Factors(*views, self.block, float(self.l2))
 

@@ -11,11 +11,10 @@ numbers are a hash of the update and the coordinate.
 
 import copy
 import math
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple, override
 
 import numpy as np
 import torch
-from typing_extensions import override
 
 from harness.kernels.functions import define
 from harness.kernels.numbers import add, hashed, load, normal
@@ -46,20 +45,20 @@ class LangevinKernel(OnRows):
         return self.linear.row_data
 
     @override
-    def over(self, data: RowData) -> "LangevinKernel":
+    def over(self, data: RowData) -> LangevinKernel:
         return self._copy_with(self.linear.over(data))
 
     @override
-    def renumbered(self, places: torch.Tensor, num_coordinates: int) -> "LangevinKernel":
+    def renumbered(self, places: torch.Tensor, num_coordinates: int) -> LangevinKernel:
         return self._copy_with(self.linear.renumbered(places, num_coordinates))
 
     @override
-    def native(self) -> "_Noisy":
+    def native(self) -> _Noisy:
         linear = self.linear
         parts = (linear.indptr, linear.indices, linear.rows.values, linear.labels, linear.rarity)
         return _Noisy(*(part.numpy() for part in parts), linear.loss_code, float(linear.l2), self.variance)
 
-    def _copy_with(self, linear: SparseLinearKernel) -> "LangevinKernel":
+    def _copy_with(self, linear: SparseLinearKernel) -> LangevinKernel:
         other = copy.copy(self)
         other.linear = linear
         other.rows = linear.rows

@@ -1,7 +1,8 @@
 """The base of kernels whose samples are sparse rows: those of a linear model, or its columns."""
 
+from typing import override
+
 import torch
-from typing_extensions import override
 
 from harness.kernels.base import Kernel
 from harness.kernels.sparse_rows import SparseRows

@@ -7,13 +7,12 @@ which the samples take in turn. Each set has a spare word, which replaces a nega
 import operator
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 import numpy as np
 import torch
 from numba import njit
 from numba.extending import overload
-from typing_extensions import override
 
 from harness.kernels.native import INLINE, borrowed, inlined, prefetch
 from harness.kernels.skip_gram import SkipGramKernel, define_skip_gram
@@ -45,7 +44,7 @@ class PackedPairs:
     def __len__(self) -> int:
         return self.stop - self.first
 
-    def split(self, count: int) -> tuple["PackedPairs", "PackedPairs"]:
+    def split(self, count: int) -> tuple[PackedPairs, PackedPairs]:
         """Return the first `count` samples, and the others."""
         return replace(self, stop=self.first + count), replace(self, first=self.first + count)
 
@@ -60,7 +59,7 @@ class PackedPairs:
         rows[:, 1:] += self.vocabulary_size  # all but the word itself are rows of V
         return rows, rows.new_zeros(len(rows), dtype=torch.uint8)  # the context word always comes first
 
-    def build_kernel(self, width: int, dtype: torch.dtype) -> "PackedSkipGramKernel":
+    def build_kernel(self, width: int, dtype: torch.dtype) -> PackedSkipGramKernel:
         """Return the kernel that trains vectors of this length on the samples."""
         return PackedSkipGramKernel(self, width, dtype)
 
@@ -86,7 +85,7 @@ class PackedSkipGramKernel(SkipGramKernel):
         return {f"{self.rows_name}: {name}": getattr(self._pairs, name) for name in ("words", "offsets", "pool")}
 
     @override
-    def native(self) -> "_Packed":
+    def native(self) -> _Packed:
         pairs = self._pairs
         views = (part.numpy().reshape(-1) for part in (pairs.words, pairs.starts, pairs.offsets, pairs.pool))
         indices = _Indices(*views, len(pairs.pool) - 1, pairs.vocabulary_size, self.sample_rows)

@@ -39,7 +39,7 @@ class RowData:
         """The bytes that are read for every nonzero."""
         return sum(tensor.itemsize for tensor in self.by_nonzero.values())
 
-    def part(self, first: int, stop: int) -> "RowData":
+    def part(self, first: int, stop: int) -> RowData:
         """Return rows first .. stop - 1, sharing all memory except that of `indptr`."""
         begin = int(self.indptr[first])
         end = int(self.indptr[stop])
@@ -49,7 +49,7 @@ class RowData:
             {name: tensor[first:stop] for name, tensor in self.by_sample.items()},
         )
 
-    def apply(self, function: Callable[[str, torch.Tensor], torch.Tensor]) -> "RowData":
+    def apply(self, function: Callable[[str, torch.Tensor], torch.Tensor]) -> RowData:
         """Return the results of a function for each array, given its name."""
         return RowData(
             function("indptr", self.indptr),
@@ -61,7 +61,7 @@ class RowData:
         """Return the number of nonzeros in the first `count` of `rows`."""
         return int(_count_nonzeros(self.indptr.numpy(), rows.numpy(), count))
 
-    def gather_into(self, target: "RowData", rows: torch.Tensor, begin: int, end: int, first: int) -> None:
+    def gather_into(self, target: RowData, rows: torch.Tensor, begin: int, end: int, first: int) -> None:
         """Copy rows rows[begin] .. rows[end - 1] to their places in `target`, which is to hold `rows` in order.
 
         Args:

@@ -9,13 +9,12 @@
 
 from dataclasses import dataclass
 from functools import cached_property
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple, override
 
 import numpy as np
 import torch
 from numba import carray, njit, types
 from numba.extending import overload
-from typing_extensions import override
 
 from harness.kernels.base import Kernel
 from harness.kernels.factorization import dot_rows
@@ -81,7 +80,7 @@ class ListedPairs:
     def __len__(self) -> int:
         return len(self.rows)
 
-    def split(self, count: int) -> tuple["ListedPairs", "ListedPairs"]:
+    def split(self, count: int) -> tuple[ListedPairs, ListedPairs]:
         """Return the first `count` samples, and the others."""
         first = ListedPairs(self.rows[:count], self.contexts[:count], self.vocabulary_size)
         return first, ListedPairs(self.rows[count:], self.contexts[count:], self.vocabulary_size)
@@ -90,7 +89,7 @@ class ListedPairs:
         """Return the rows of [U; V] that samples touch, and the index of the context word among those of V."""
         return self.rows[samples], self.contexts[samples]
 
-    def build_kernel(self, width: int, dtype: torch.dtype) -> "ListedSkipGramKernel":
+    def build_kernel(self, width: int, dtype: torch.dtype) -> ListedSkipGramKernel:
         """Return the kernel that trains vectors of this length on the samples."""
         return ListedSkipGramKernel(self, width, dtype)
 
@@ -110,7 +109,7 @@ class ListedSkipGramKernel(SkipGramKernel):
         return self.rows.view(-1)
 
     @override
-    def native(self) -> "_Pairs":
+    def native(self) -> _Pairs:
         views = (part.numpy() for part in (self.indptr, self.indices, self.contexts, self._number))
         return _Pairs(*views, self.sample_rows, self.block)
 

@@ -10,11 +10,10 @@ regulariser right in the mean, although an update touches only the nonzeros of i
 import copy
 import math
 from functools import cached_property
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple, override
 
 import numpy as np
 import torch
-from typing_extensions import override
 
 from harness.kernels.functions import define
 from harness.kernels.native import LINE_BYTES, inlined, prefetch
@@ -58,7 +57,7 @@ class SparseLinearKernel(OnRows):
         rows = self.rows
         return RowData(rows.indptr, {"indices": rows.indices, "values": rows.values}, {"labels": self.labels})
 
-    def over(self, data: RowData) -> "SparseLinearKernel":
+    def over(self, data: RowData) -> SparseLinearKernel:
         """Return the same updates over other rows. The result keeps the `rarity` of the original rows."""
         other = copy.copy(self)
         values = data.by_nonzero
@@ -67,7 +66,7 @@ class SparseLinearKernel(OnRows):
         other.labels = data.by_sample["labels"]
         return other
 
-    def renumbered(self, places: torch.Tensor, num_coordinates: int) -> "SparseLinearKernel":
+    def renumbered(self, places: torch.Tensor, num_coordinates: int) -> SparseLinearKernel:
         """Return the same updates for renumbered coordinates.
 
         If the new numbers do not ascend, rows are sorted again, and their sums are added in another order.
@@ -79,7 +78,7 @@ class SparseLinearKernel(OnRows):
         return other
 
     @override
-    def native(self) -> "_Linear":
+    def native(self) -> _Linear:
         rows = self.rows
         rarity = self.rarity if self.l2 else rows.values[:0]  # only the regulariser reads it
         views = (part.numpy() for part in (rows.indptr, rows.indices, rows.values, self.labels, rarity))

@@ -46,13 +46,13 @@ class SparseRows:
         positions += torch.arange(len(positions), device=positions.device)
         return self.indices[positions], self.values[positions], offsets.int()
 
-    def part(self, start: int, stop: int) -> "SparseRows":
+    def part(self, start: int, stop: int) -> SparseRows:
         """Return rows start .. stop - 1, sharing memory."""
         indptr = self.indptr[start : stop + 1]
         nonzeros = slice(int(indptr[0]), int(indptr[-1]))
         return SparseRows(indptr - indptr[0], self.indices[nonzeros], self.values[nonzeros], self.num_features)
 
-    def renumbered(self, places: torch.Tensor, num_features: int) -> "SparseRows":
+    def renumbered(self, places: torch.Tensor, num_features: int) -> SparseRows:
         """Return the same rows with feature j as places[j], ascending within each row.
 
         Args:
@@ -65,7 +65,7 @@ class SparseRows:
             _sort_rows(self.indptr.numpy(), indices.numpy(), values.numpy())
         return SparseRows(self.indptr, indices, values, num_features)
 
-    def normalized(self, dtype: torch.dtype | None = None) -> "SparseRows":
+    def normalized(self, dtype: torch.dtype | None = None) -> SparseRows:
         """Return each row divided by its Euclidean norm, in `dtype` if one is given. Empty rows do not change."""
         norms = self.values.new_empty(len(self))
         _sum_squares(self.indptr.numpy(), self.values.numpy(), norms.numpy())
@@ -95,7 +95,7 @@ class SparseRows:
         return torch.from_numpy(array.astype(self.values.numpy().dtype))
 
     @cached_property
-    def columns(self) -> "SparseRows":
+    def columns(self) -> SparseRows:
         """The transpose: the samples that have each feature."""
         row = np.repeat(np.arange(len(self), dtype=np.int32), np.diff(self.indptr.numpy()))
         order = np.argsort(self.indices.numpy(), kind="stable")
@@ -103,7 +103,7 @@ class SparseRows:
         parts = (np.concatenate([[0], counts.cumsum()]), row[order], self.values.numpy()[order])
         return SparseRows(*(torch.from_numpy(part) for part in parts), len(self))
 
-    def to(self, dtype: torch.dtype) -> "SparseRows":
+    def to(self, dtype: torch.dtype) -> SparseRows:
         """Return the same rows with values of another precision."""
         return replace(self, values=self.values.to(dtype))
 

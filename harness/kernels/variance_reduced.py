@@ -10,11 +10,10 @@ touches only the nonzeros of its sample. One number per sample, s~_i, is kept of
 dot product. The regulariser is taken at w itself.
 """
 
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple, override
 
 import numpy as np
 import torch
-from typing_extensions import override
 
 from harness.kernels.functions import define
 from harness.kernels.numbers import add, load
@@ -43,7 +42,7 @@ class FullGradientKernel(OnRows):
         self.slopes = slopes
 
     @override
-    def native(self) -> "_Full":
+    def native(self) -> _Full:
         linear = self.linear
         parts = (linear.indptr, linear.indices, linear.rows.values, linear.labels, self.snapshot, self.slopes)
         return _Full(*(part.numpy() for part in parts), linear.loss_code)
@@ -68,7 +67,7 @@ class VarianceReducedKernel(OnRows):
         self.slopes = slopes
 
     @override
-    def native(self) -> "_Reduced":
+    def native(self) -> _Reduced:
         linear = self.linear
         parts = (linear.indptr, linear.indices, linear.rows.values, linear.labels, linear.rarity)
         views = (part.numpy() for part in (*parts, self.gradient, self.slopes))

@@ -5,11 +5,10 @@ from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, ClassVar, Protocol, Self
+from typing import Any, ClassVar, Protocol, Self, override
 
 import torch
 from torch import nn
-from typing_extensions import override
 
 from harness.inspection.losses.reductions import outside_of_loss
 from harness.problems.base import Problem

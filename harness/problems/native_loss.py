@@ -11,12 +11,11 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 import torch
 from torch import Tensor, nn
 from torch.autograd.graph import increment_version
-from typing_extensions import override
 
 from harness.environment.torch_private import _has_any_global_hook
 from harness.kernels.minibatch import are_passes_allowed

@@ -52,7 +52,7 @@ def sentence(hardware: str, algorithm: str, problem: str, num_workers: int) -> s
         return UNKNOWN
     try:
         cases = [Case(**case) for case in json.loads(path().read_text())]
-    except (OSError, ValueError):  # the file is missing or damaged
+    except OSError, ValueError:  # the file is missing or damaged
         return f"unknown: `{typed('fidelity')}` measures it on this machine"
 
     def distance(case: Case) -> tuple:  # the algorithm matters most, then the problem, then the number of workers

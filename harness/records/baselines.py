@@ -55,7 +55,7 @@ class Reference:
     setup: Any = field(default=None, repr=False, compare=False)
 
     @classmethod
-    def from_record(cls, record: Record) -> "Reference":
+    def from_record(cls, record: Record) -> Reference:
         """Read a recorded run, with today's rule for its target.
 
         Raises:
@@ -65,12 +65,12 @@ class Reference:
         return cls(in_order(record.rows(), record.probes()), summary, manifest=record.manifest())
 
     @classmethod
-    def left_out(cls, reason: str) -> "Reference":
+    def left_out(cls, reason: str) -> Reference:
         """Return an empty reference for a run that was left out."""
         return cls([], {}, limit=f"was left out, since {scrubbed(reason)}")
 
     @classmethod
-    def without_room(cls, reason: str) -> "Reference":
+    def without_room(cls, reason: str) -> Reference:
         """Return an empty reference for a run that lacks memory, with a reason such as "does not fit: ..."."""
         return cls([], {}, limit=f"{reason}, so it was left out")
 
@@ -91,17 +91,17 @@ class Reference:
         """The median of the command's timings, divided by the time of the training."""
         return median(self.factors or [1.0])
 
-    def apply_timings(self, factors: Sequence[float]) -> "Reference":
+    def apply_timings(self, factors: Sequence[float]) -> Reference:
         """Return the run with all its times multiplied by the median of `factors`. Call this only once."""
         factor = median(factors or [1.0])
         rows = scale_rows(self.rows, factor)
         return replace(self, rows=rows, summary=scale_times(self.summary, factor), factors=factors)
 
-    def retarget(self, target: Target | float | None) -> "Reference":
+    def retarget(self, target: Target | float | None) -> Reference:
         """Return the run with its results at another target."""
         return replace(self, summary=retarget(self.summary, self.rows, target))
 
-    def extrapolate_throughput(self, samples: float) -> "Reference":
+    def extrapolate_throughput(self, samples: float) -> Reference:
         """Return a shortened run with the throughput that it would have had over `samples` samples.
 
         The first steps are slow, so the missing samples get the rate of the last interval, if there are at least two.
@@ -118,7 +118,7 @@ def read_baselines(path: Path) -> dict[str, Any]:
         content = json.loads(path.read_text(encoding="utf-8"))
         stored = content["runs"] if "runs" in content else {role: content[role] for role in ("baseline", "alone")}
         return content | {"runs": {role: _decode(entry) for role, entry in stored.items() if entry}}
-    except (OSError, ValueError, LookupError, TypeError, AttributeError):
+    except OSError, ValueError, LookupError, TypeError, AttributeError:
         return {}
 
 
@@ -211,8 +211,8 @@ def _encode(reference: Reference) -> dict[str, Any]:
 
 def _decode(entry: dict[str, Any]) -> Reference:
     if "curve" not in entry:  # releases up to 0.16 stored rows with their first timing, and no manifest
-        summary = dict(judge_evaluations(entry["rows"], entry["summary"]))
-        return Reference(**entry | {"summary": summary}).apply_timings(entry.get("factors", ()))
+        entry["summary"] = dict(judge_evaluations(entry["rows"], entry["summary"]))
+        return Reference(**entry).apply_timings(entry.get("factors", ()))
     curve = entry.pop("curve")
     rows = []
     for values in zip(*curve.values(), strict=True):

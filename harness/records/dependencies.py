@@ -243,7 +243,7 @@ def read_stamps(directory: Path) -> dict[str, str] | None:
     """Return the stamps in a run's folder by "kind:name"; None if the run has recorded none, or the file is damaged."""
     try:
         stamps = dict(json.loads(gzip.decompress((directory / FILE).read_bytes())))
-    except (OSError, EOFError, TypeError, ValueError, zlib.error):
+    except OSError, EOFError, TypeError, ValueError, zlib.error:
         return None
     return {str(entry): str(stamp) for entry, stamp in stamps.items()}
 
@@ -340,7 +340,7 @@ def _list_mentioned(components: Sequence[Any], sources: list[str]) -> Iterator[s
 def _locate_module(module: str) -> str:
     try:
         spec = find_spec(module)
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         return ""
     if spec is None:
         return ""

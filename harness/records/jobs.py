@@ -104,7 +104,7 @@ class Command:
         """Return the command's folders, oldest first, each with the job's restart count at its last use."""
         try:
             return {name: int(count) for name, count in json.loads(self._path(job).read_text("utf-8")).items()}
-        except (OSError, AttributeError, TypeError, ValueError):
+        except OSError, AttributeError, TypeError, ValueError:
             return {}
 
     def _path(self, job: Job) -> Path:

@@ -43,7 +43,7 @@ def texts_in_source(file: str) -> set[str]:
     """Return the string literals of a Python file that have a letter or digit, with * for the fields of f-strings."""
     try:
         nodes = list(ast.walk(ast.parse(Path(file).read_bytes())))
-    except (OSError, SyntaxError, ValueError):
+    except OSError, SyntaxError, ValueError:
         return set()
     constants = [node.value for node in nodes if isinstance(node, ast.Constant)]
     literals = {constant for constant in constants if isinstance(constant, str)}

@@ -78,7 +78,7 @@ def find_nearest_step(steps: Sequence[OwnStep], work: Work) -> OwnStep | None:
 
 def parse_steps(entries: Iterable[dict[str, Any]]) -> tuple[OwnStep, ...]:
     """Return the steps that `dataclasses.asdict` has turned into these entries."""
-    return tuple(OwnStep(**entry | {"work": Work(**entry["work"])}) for entry in entries)
+    return tuple(replace(OwnStep(**entry), work=Work(**entry["work"])) for entry in entries)
 
 
 def read_recorded_steps(directory: Path) -> tuple[OwnStep, ...]:

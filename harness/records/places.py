@@ -62,7 +62,7 @@ class Places:
                 paths = runtime["output_dir"], runtime["cwd"], *existing(content.get("arguments", ()), [runtime["cwd"]])
             folder, working, *files = (Path(unscrubbed(path)) for path in paths)
             return cls(now, folder, working, files)
-        except (OSError, LookupError, TypeError, ValueError, yaml.YAMLError):
+        except OSError, LookupError, TypeError, ValueError, yaml.YAMLError:
             return cls(now, now, Path.cwd())
 
     def follow(self, recorded: str) -> Path:

@@ -178,7 +178,7 @@ def _read(file: Path, changed_ns: int) -> DictConfig:
     """Read a file; the result is cached until the file changes."""
     try:
         node = OmegaConf.load(file)
-    except (OmegaConfBaseException, YAMLError, UnicodeDecodeError):
+    except OmegaConfBaseException, YAMLError, UnicodeDecodeError:
         node = None
     if not isinstance(node, DictConfig):
         raise UserError(f"{file} is not a calibration: run `{typed('calibrate')}` to make one")

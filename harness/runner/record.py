@@ -5,10 +5,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 from rich.console import Console
-from typing_extensions import override
 
 from hardware.real.control.signals import deferred
 from harness.core.checkpoints.folder import CheckpointFolder

@@ -232,7 +232,7 @@ class Setup:
         """The value that `problem.minibatch_size` has for one worker."""
         return self.divided_totals.get(MINIBATCH, self.problem.minibatch_size)
 
-    def with_workers(self, num_workers: int) -> "Setup":
+    def with_workers(self, num_workers: int) -> Setup:
         """Return the same run with another number of workers, among which `${per_worker:...}` is divided anew."""
         algorithm = self.algorithm
         if num_workers != self.num_workers:
@@ -243,7 +243,7 @@ class Setup:
         hardware = replace(self.hardware, num_workers=num_workers)
         return replace(self, algorithm=algorithm, hardware=hardware, has_default_workers=False)
 
-    def large(self) -> "Setup":
+    def large(self) -> Setup:
         """Return the setup of the large model's prediction, which gives a run with `timed_as` its times."""
         assert self.timed_as is not None
         budget = Budget(USUAL_EPOCHS, observations=1)

@@ -17,10 +17,9 @@ So a sample of a small shard counts more than one of a large shard, while `train
 from abc import abstractmethod
 from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass
-from typing import ClassVar, Literal
+from typing import ClassVar, Literal, override
 
 import numpy as np
-from typing_extensions import override
 
 from harness.errors import UserError
 from harness.problems.base import Problem

@@ -4,10 +4,10 @@ import copy
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import cached_property
+from typing import override
 
 import numpy as np
 import torch
-from typing_extensions import override
 
 BLOCK = 2**22  # the positions that all orders of a run together draw at a time: 16 MiB, in some 50 ms
 MAX_BLOCKS = 2  # blocks kept in memory, since a data server's workers may be in different blocks
@@ -54,7 +54,7 @@ class Order:
         return self._device
 
     @cached_property
-    def on_host(self) -> "Order":
+    def on_host(self) -> Order:
         """The same order on the CPU, where its rows can be read without waiting for a GPU."""
         if self._device.type == "cpu":
             return self

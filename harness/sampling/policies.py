@@ -17,11 +17,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from typing import TYPE_CHECKING, Annotated, ClassVar, Literal
+from typing import TYPE_CHECKING, Annotated, ClassVar, Literal, override
 
 import numpy as np
 import torch
-from typing_extensions import override
 
 from harness.errors import require
 from harness.rules import Component, Why

@@ -14,10 +14,9 @@ The parts belong to federated clients (`algorithm/partition`) or to workers with
 import heapq
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import ClassVar, override
 
 import numpy as np
-from typing_extensions import override
 
 from harness.data_files.user_names import note_doubtful_users
 from harness.errors import UserError, require

@@ -13,11 +13,10 @@ collectives work as if there were no data servers.
 from collections import deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Annotated, Literal
+from typing import Annotated, Literal, override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from harness.problems.base import Problem
 from harness.problems.batch import Batch, Layout, message_bytes, packed, unpacked

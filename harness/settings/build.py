@@ -166,7 +166,7 @@ def _convert_scalar(value: Any, kind: Any, field: str, rule: str = "must be {}")
         if type(value) not in convertible.get(kind, (type(value),)):
             raise TypeError
         scalar = kind[value] if issubclass(kind, Enum) else kind(value)
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         require(False, field, rule.format(type_names.get(kind, f"a {kind.__name__}")), value)
     if kind is float:
         require(isfinite(scalar), field, "must be finite", scalar)

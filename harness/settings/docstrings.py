@@ -43,7 +43,7 @@ def read_paragraphs(target: str | None) -> list[Paragraph]:
     try:
         with warnings.catch_warnings(action="ignore"):  # such as those about invalid escape sequences
             module = ast.parse(path.read_bytes())
-    except (OSError, SyntaxError, ValueError, RecursionError, MemoryError):
+    except OSError, SyntaxError, ValueError, RecursionError, MemoryError:
         return []
     name = target.rpartition(".")[2]
     for node in reversed(module.body):

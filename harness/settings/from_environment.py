@@ -181,7 +181,7 @@ def _unhide_by_type(setting: FromEnvironment, built: Mapping[str, Any]) -> FromE
             hint = hints_of(type(value)).get(name) if is_dataclass(value) else None
             value = getattr(value, name) if is_dataclass(value) else value[name]
         value = plain(value)
-    except (AttributeError, LookupError, TypeError):  # no component has the value under this key
+    except AttributeError, LookupError, TypeError:  # no component has the value under this key
         value = setting.value
         hint = None
     is_choice = any(get_origin(member) is Literal for member in (hint, *get_args(hint)))

@@ -6,10 +6,9 @@ The help of Hydra's flag --shell-completion is an object that loads all plugins 
 
 import argparse
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, override
 
 from hydra._internal import utils
-from typing_extensions import override
 
 from harness.environment.patching import patch
 

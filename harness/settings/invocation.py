@@ -38,7 +38,7 @@ class Invocation:
     added: tuple[str, ...] = ()
 
     @classmethod
-    def current(cls) -> "Invocation":
+    def current(cls) -> Invocation:
         """Return the invocation of the run, or of the sweep's job, that this process composes or executes."""
         return cls(HydraConfig.instance().cfg)  # type: ignore[arg-type]
 
@@ -112,7 +112,7 @@ class Invocation:
         """The settings and options that were typed, without Hydra's own."""
         return replace_overrides(as_written(self.hydra.overrides.task), self.added)
 
-    def add_overrides(self, overrides: Sequence[str]) -> "Invocation":
+    def add_overrides(self, overrides: Sequence[str]) -> Invocation:
         """Return the same invocation with further overrides, which replace the typed ones of their keys."""
         return Invocation(self.config, (*self.added, *overrides))
 

@@ -47,7 +47,7 @@ class SavedCommand:
         try:
             content = json.loads((directory / file).read_text(encoding="utf-8"))
             return cls(list(map(str, content["arguments"])), Places.of(directory, content))
-        except (OSError, ValueError, LookupError, TypeError):
+        except OSError, ValueError, LookupError, TypeError:
             return None
 
     def entered(self, given: Sequence[str], says: bool = True) -> tuple[list[str], list[str]]:

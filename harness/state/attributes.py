@@ -40,7 +40,7 @@ class ModuleAttributes:
                 if isinstance(present, torch.Generator) or can_overwrite(present, value):
                     load_(present, value)
                 else:
-                    vars(module)[name] = value
+                    module.__dict__[name] = value
             if path in state["extra"]:
                 module.set_extra_state(state["extra"][path])
 

@@ -43,18 +43,18 @@ class ObjectRow:
         """Whether all of the object's tensors are on the CPU."""
         return all(tensor.is_cpu for tensor in find_tensors(self.value))
 
-    def to(self, device: torch.device) -> "ObjectRow":
+    def to(self, device: torch.device) -> ObjectRow:
         """Move the object to a device by its own method `to`, or else tensor by tensor."""
         if not callable(getattr(self.value, "to", None)):
             return ObjectRow(map_tensors(lambda tensor: tensor.to(device), self.value))
         moved = self.value.to(device)
         return self if moved is None else ObjectRow(moved)
 
-    def cpu(self) -> "ObjectRow":
+    def cpu(self) -> ObjectRow:
         """Move the object to the CPU."""
         return self.to(torch.device("cpu"))
 
-    def clone(self) -> "ObjectRow":
+    def clone(self) -> ObjectRow:
         """Return a copy that a forward pass may change."""
         return ObjectRow(map_tensors(torch.clone, self.value))
 

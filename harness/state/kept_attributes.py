@@ -70,7 +70,7 @@ def refill_(container: Any, content: Any) -> None:
 
 
 def _has_same_items(first: dict, second: dict) -> bool:
-    return list(first) == list(second) and all(map(operator.is_, first.values(), second.values()))
+    return list(first) == list(second) and all(map(operator.is_, first.values(), second.values(), strict=True))
 
 
 class _Kept(NamedTuple):

@@ -33,7 +33,7 @@ class Source:
 
     read: Read
     postpones: bool
-    base: "Source | None" = None
+    base: Source | None = None
 
 
 class LazyTensor(torch.Tensor):
@@ -42,7 +42,7 @@ class LazyTensor(torch.Tensor):
     source: Source
 
     @staticmethod
-    def __new__(cls, like: torch.Tensor, device: torch.device, source: Source) -> "LazyTensor":
+    def __new__(cls, like: torch.Tensor, device: torch.device, source: Source) -> LazyTensor:
         """Make a tensor that claims to be on a device."""
         lazy = torch.Tensor._make_wrapper_subclass(cls, like.shape, like.stride(), dtype=like.dtype, device=device)
         lazy.source = source

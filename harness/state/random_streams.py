@@ -34,7 +34,7 @@ class GeneratorStates(NamedTuple):
     python: Any = None
 
     @classmethod
-    def now(cls, torch_only: bool = False) -> "GeneratorStates":
+    def now(cls, torch_only: bool = False) -> GeneratorStates:
         """Return the current states. Copying torch's takes 1 us, and numpy's and Python's take 70 us."""
         with GENERATORS_LOCK.get():
             of_torch = torch.get_rng_state(), torch.cuda.get_rng_state() if torch.cuda.is_initialized() else None
@@ -110,7 +110,7 @@ class RandomStream:
         self._states: GeneratorStates | None = None
 
     @classmethod
-    def of_rank(cls, seed: int, rank: int) -> "RandomStream":
+    def of_rank(cls, seed: int, rank: int) -> RandomStream:
         """Return the stream from which a rank draws, on real and on simulated hardware."""
         return cls(seed, _RANK, rank)
 

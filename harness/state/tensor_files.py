@@ -71,7 +71,7 @@ def shards_of(path: Path) -> list[Path]:
     try:
         names = json.loads(path.read_bytes())["weight_map"].values() if path.suffix == ".json" else [path.name]
         return [path.parent / name for name in sorted(set(names))]
-    except (OSError, ValueError, KeyError, TypeError, AttributeError):
+    except OSError, ValueError, KeyError, TypeError, AttributeError:
         return [path]
 
 

@@ -164,7 +164,7 @@ def _is_plain(parameter: nn.Parameter | None) -> bool:
 
 def _get_parameter(module: nn.Module, attribute: str) -> nn.Parameter | None:
     table = module._parameters
-    return table[attribute] if attribute in table else None  # noqa: SIM401 - TorchScript's table has no `get`
+    return table[attribute] if attribute in table else None
 
 
 def _check_memory(record: _Seen) -> None:

@@ -3,11 +3,10 @@
 import os
 import sys
 from collections.abc import Callable
-from typing import Any
+from typing import Any, override
 
 from rich.console import Console
 from rich.text import Text
-from typing_extensions import override
 
 from harness.environment.hidden import scrubbed
 from harness.environment.screen import is_screen
@@ -28,7 +27,8 @@ class Terminal(Console):
 
     @override
     def render_str(self, text: str, **options: Any) -> Text:
-        return super().render_str(text, **options | {"markup": False, "emoji": False})
+        options.update(markup=False, emoji=False)
+        return super().render_str(text, **options)
 
     def on_broken_pipe(self) -> None:
         """Stop printing."""

@@ -82,7 +82,7 @@ class Progress:
                     self._print_line(phase)
 
     @contextmanager
-    def _show_bar(self, phase: "_Phase", terminal: Console) -> Iterator[Callable[[], None]]:
+    def _show_bar(self, phase: _Phase, terminal: Console) -> Iterator[Callable[[], None]]:
         label_column = TextColumn("{task.description}", markup=False)
         columns = (label_column, BarColumn(bar_width=20), TextColumn("{task.fields[text]}", markup=False))
         redirects = self._screen is None  # if the bar has a screen of its own, other output goes to the log
@@ -98,11 +98,11 @@ class Progress:
 
             yield draw
 
-    def _show_lines(self, phase: "_Phase") -> AbstractContextManager[Callable[[], None]]:
+    def _show_lines(self, phase: _Phase) -> AbstractContextManager[Callable[[], None]]:
         phase.due_s = LASTS_S
         return nullcontext(lambda: self._print_line(phase))
 
-    def _print_line(self, phase: "_Phase") -> None:
+    def _print_line(self, phase: _Phase) -> None:
         if phase.ended and phase.elapsed_s() < LASTS_S:
             return
         phase.due_s = phase.elapsed_s() + LINE_S

@@ -114,7 +114,7 @@ class Draw:
     settings: Settings
     dice: Dice
 
-    def change(self, changes: Settings) -> "Draw":
+    def change(self, changes: Settings) -> Draw:
         """Return the draw with these settings. None deletes one.
 
         A new option replaces the settings of the old one, except for hardware, all of which has the drawn settings.

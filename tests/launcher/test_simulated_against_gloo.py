@@ -56,7 +56,7 @@ def run_as_algorithm(num_ranks, hardware, folder):
 
 def same(one, other):
     if isinstance(one, list) and isinstance(other, list):
-        return len(one) == len(other) and all(map(same, one, other))
+        return len(one) == len(other) and all(map(same, one, other, strict=True))
     if isinstance(one, float) and isinstance(other, float):
         return math.isclose(one, other, rel_tol=1e-12, abs_tol=1e-15)
     return one == other

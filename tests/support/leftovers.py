@@ -46,7 +46,7 @@ def command_of(pid):
     """Return the command line of a process: "" for a zombie, and None if it is gone."""
     try:
         return " ".join(psutil.Process(pid).cmdline())
-    except (psutil.ZombieProcess, psutil.AccessDenied):
+    except psutil.ZombieProcess, psutil.AccessDenied:
         return ""
     except psutil.NoSuchProcess:
         return None

@@ -332,7 +332,7 @@ def distributed_tensor_is_refused():
     tensor = DTensor.from_local(given(), init_device_mesh("cpu", (dist.get_world_size(),)))
     try:
         dist.all_reduce(tensor)
-    except (NotImplementedError, AssertionError):
+    except NotImplementedError, AssertionError:
         return True
     return False
 

@@ -2,10 +2,10 @@
 
 import inspect
 from collections.abc import Iterator, Sequence
+from typing import override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.parts.combining.combiner import Combiner
 from algorithms.parts.combining.rules import find_combining

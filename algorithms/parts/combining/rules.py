@@ -12,10 +12,9 @@ those of `top_k`, is zero wherever most of them are.
 
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, Any, ClassVar, override
 
 import torch
-from typing_extensions import override
 
 from harness.rules import Component, Why, Within
 

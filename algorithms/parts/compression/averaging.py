@@ -8,11 +8,10 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.parts.compression.error_feedback import Sender
 from algorithms.parts.sums import round_into_, upcast_for_sum

@@ -13,10 +13,9 @@ once more, as a reduce-scatter by all-to-all would; we all-gather.
 """
 
 from dataclasses import dataclass
-from typing import Literal
+from typing import Literal, override
 
 import torch
-from typing_extensions import override
 
 from algorithms.parts.compression.bits import join_bytes, pack_bits, unpacked_rows, viewed_rows
 from algorithms.parts.compression.pieces import PerTensor

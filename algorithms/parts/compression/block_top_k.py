@@ -28,10 +28,9 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cache
-from typing import Annotated, Literal
+from typing import Annotated, Literal, override
 
 import torch
-from typing_extensions import override
 
 from algorithms.parts.compression.bins import dequantize_bins, quantize_to_bins, quantized_bytes
 from algorithms.parts.compression.bits import pack_bits, unpacked_rows, viewed_rows

@@ -9,11 +9,10 @@ the same ones. The simulator charges a GPU as if it drew them itself, and so und
 
 from collections.abc import Callable, Sequence
 from math import prod
-from typing import Any
+from typing import Any, override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.parts.compression.averaging import Averaging, CollectiveAveraging
 from harness.core.declarations.inner_work import inner_work

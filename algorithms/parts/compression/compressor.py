@@ -17,12 +17,11 @@ errors back. One vector that changes is sent as differences, by `Known` (`differ
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import ClassVar, override
 
 import torch
 import torch.distributed as dist
 from torch import nn
-from typing_extensions import override
 
 from algorithms.parts.compression.averaging import Averaging, MeanOfMessages, WholeMean
 from algorithms.parts.compression.error_feedback import Sender
@@ -86,7 +85,7 @@ class Compression(Component, ABC):
         """Whether this is `algorithm/compression=none`. Any other compression must be called, even a lossless one."""
         return type(self) is Uncompressed
 
-    def require_contraction(self, algorithm: str) -> "Compressor":
+    def require_contraction(self, algorithm: str) -> Compressor:
         """Return this compression as a `Compressor`, for the algorithm of this name, which sends differences.
 
         Raises:
@@ -97,7 +96,7 @@ class Compression(Component, ABC):
         require(compressor.is_contraction, "algorithm.compression.unbiased", rule, True)
         return compressor
 
-    def require_gathering(self) -> "Compressor":
+    def require_gathering(self) -> Compressor:
         """Return this compression as a `Compressor`, for workers that gather all messages and combine them by a rule.
 
         Raises:

@@ -9,9 +9,9 @@ is needed. Q must be a contraction, because errors with a large variance would g
 """
 
 from abc import ABC, abstractmethod
+from typing import override
 
 import torch
-from typing_extensions import override
 
 from algorithms.parts.compression.compressor import Compressor
 from harness.state.stateful import Stateful

@@ -14,12 +14,11 @@ The paper names no collective either. With M workers and messages of b bytes, ea
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Literal
+from typing import Literal, override
 
 import torch
 import torch.distributed as dist
 from torch.nn.functional import pad
-from typing_extensions import override
 
 from algorithms.parts.compression.averaging import Averaging, CollectiveAveraging
 from algorithms.parts.compression.bits import join_bytes, pack_bits, unpack_bits

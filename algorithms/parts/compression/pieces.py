@@ -11,10 +11,10 @@ from abc import abstractmethod
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from math import prod
+from typing import override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.parts.compression.averaging import Averaging, CollectiveAveraging
 from algorithms.parts.compression.buckets import InBuckets, count_elements, cut_shapes, is_large

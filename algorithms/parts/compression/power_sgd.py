@@ -20,10 +20,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from math import prod
+from typing import override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.parts.compression.averaging import Averaging, CollectiveAveraging
 from algorithms.parts.compression.buckets import BUCKET, InBuckets, count_elements, is_large
@@ -86,7 +86,7 @@ class MeanOfMatrices(CollectiveAveraging):
         corrected = vector if self.feedback is None else self.feedback.corrected(vector)
         wholes, matrices = self._split_vector(corrected)  # `wholes` are the tensors that are sent uncompressed
         # The first message has the uncompressed tensors, and P = M_i Q of each matrix.
-        first_parts = [*wholes, *map(torch.mm, matrices, self._choose_initial_q(matrices))]
+        first_parts = [*wholes, *map(torch.mm, matrices, self._choose_initial_q(matrices), strict=True)]
         total = _concatenate(first_parts)
         yield dist.all_reduce(total, group=self._group, async_op=async_op)
         means = self._split_into_means(total, first_parts)

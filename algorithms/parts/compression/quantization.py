@@ -12,11 +12,10 @@ delta) |x|^2. Error feedback and CHOCO need a contraction (Koloskova et al., ICM
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Literal
+from typing import Literal, override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.parts.compression.averaging import Averaging, MeanInHalf
 from algorithms.parts.compression.bits import join_bytes, pack_bits, split_bytes, unpack_bits

@@ -13,9 +13,9 @@ hold for these too.
 
 from abc import abstractmethod
 from dataclasses import dataclass
+from typing import override
 
 import torch
-from typing_extensions import override
 
 from algorithms.parts.compression.bits import join_bytes, split_bytes
 from algorithms.parts.compression.error_feedback import require_contraction

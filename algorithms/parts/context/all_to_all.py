@@ -9,12 +9,11 @@ overlaps computation.
 """
 
 from math import lcm
-from typing import Any
+from typing import Any, override
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
-from typing_extensions import override
 
 from algorithms.parts.context.attention import Call
 

@@ -28,7 +28,7 @@ class Call(NamedTuple):
         """Call torch's `scaled_dot_product_attention` with these arguments."""
         return functional.scaled_dot_product_attention(*self[:6], scale=self.scale, enable_gqa=self.enable_gqa)
 
-    def prepared(self) -> "Call":
+    def prepared(self) -> Call:
         """Return the call with the dtypes in which autocast would compute it, and a mask of four dimensions."""
         device = self.query.device.type
         mask = self.attn_mask

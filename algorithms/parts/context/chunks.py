@@ -8,12 +8,11 @@ rank, and each rank takes an early and a late one (Llama 3: Grattafiori et al., 
 """
 
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, override
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
-from typing_extensions import override
 
 from harness.errors import UserError
 

@@ -16,13 +16,12 @@ of keys and values is not modelled.
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import chain
-from typing import Any
+from typing import Any, override
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
 from torch.nn.functional import pad
-from typing_extensions import override
 
 from algorithms.parts.context.attention import Call
 from algorithms.parts.context.chunks import Chunks

@@ -14,12 +14,11 @@ Fake tensors have no routing, so only the rows are sent, equally many to each wo
 """
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 import torch
 import torch.distributed as dist
 from torch.nn.functional import pad
-from typing_extensions import override
 
 from algorithms.parts.experts.load import Load
 from algorithms.parts.tensor_parallel.activations import TensorGroup

@@ -21,7 +21,7 @@ class Load(NamedTuple):
     skew: float = 1.0
 
     @classmethod
-    def of(cls, module: Any, skew: float) -> "Load":
+    def of(cls, module: Any, skew: float) -> Load:
         """Return the load of a module of routed experts that is not split yet."""
         config = getattr(module, "config", None)
         groups, chosen_groups = (getattr(config, key, None) or 1 for key in ("n_group", "topk_group"))

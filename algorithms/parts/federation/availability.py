@@ -13,10 +13,9 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import islice
 from math import inf
-from typing import Annotated
+from typing import Annotated, override
 
 import numpy as np
-from typing_extensions import override
 
 from algorithms.parts.federation.trace_file import TraceFile, read_trace
 from harness.core.worker import Worker
@@ -44,7 +43,7 @@ class Availability(Component, ABC):
     """The base class of policies for when clients can be sampled."""
 
     @abstractmethod
-    def timetable(self, num_clients: int, seed: int) -> "Timetable | None":
+    def timetable(self, num_clients: int, seed: int) -> Timetable | None:
         """Return when each client is available, or None if all always are.
 
         Raises:
@@ -57,7 +56,7 @@ class Always(Availability):
     """Clients are available at all times."""
 
     @override
-    def timetable(self, num_clients: int, seed: int) -> "Timetable | None":
+    def timetable(self, num_clients: int, seed: int) -> Timetable | None:
         return None
 
 
@@ -74,7 +73,7 @@ class Periodic(Availability):
     share: Fraction
 
     @override
-    def timetable(self, num_clients: int, seed: int) -> "Timetable":
+    def timetable(self, num_clients: int, seed: int) -> Timetable:
         phases = np.array([np.random.default_rng([seed, _STREAM, client]).random() for client in range(num_clients)])
         begins_us = _to_microseconds(phases * self.period_s)
         length_us = max(1, round(self.share * self.period_s * _US))
@@ -96,7 +95,7 @@ class Trace(Availability):
     names_users: bool = optional(False)
 
     @override
-    def timetable(self, num_clients: int, seed: int) -> "Timetable":
+    def timetable(self, num_clients: int, seed: int) -> Timetable:
         rule = "must be false unless algorithm/partition=by_user gives each user a client"
         require(not self.names_users, "algorithm.availability.names_users", rule, self.names_users)
         clients = self.intervals[:, 0]
@@ -104,7 +103,7 @@ class Trace(Availability):
         require(last < num_clients, "algorithm.num_clients", f"must be above client {last} of {self.path}", num_clients)
         return self._make_timetable(clients, times_s=self.intervals[:, 1:])
 
-    def make_users_timetable(self, client_of_user: Mapping[str, int]) -> "Timetable":
+    def make_users_timetable(self, client_of_user: Mapping[str, int]) -> Timetable:
         """Return when each client is available, if the file names users.
 
         Args:
@@ -156,7 +155,7 @@ class Trace(Availability):
         require(self.path is not None, _PATH, "must name a file of intervals", self.path)
         return read_trace(str(self.path), _PATH)
 
-    def _make_timetable(self, clients: np.ndarray, times_s: np.ndarray) -> "Timetable":
+    def _make_timetable(self, clients: np.ndarray, times_s: np.ndarray) -> Timetable:
         end_s = float(times_s.max(initial=0))
         fits = self.repeat_s is None or self.repeat_s >= end_s
         require(fits, "algorithm.availability.repeat_s", f"must be >= {end_s:g}, where {self.path} ends", self.repeat_s)

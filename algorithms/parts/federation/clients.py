@@ -12,11 +12,10 @@ from abc import ABC
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cached_property, partial
-from typing import Any, ClassVar
+from typing import Any, ClassVar, override
 
 import numpy as np
 import torch
-from typing_extensions import override
 
 from algorithms.base import Preflight, Takes
 from algorithms.parts.compression.compressor import Compression, Compressor, Sender, require_compressor

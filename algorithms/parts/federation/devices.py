@@ -10,10 +10,9 @@ No device is faster than its worker. A slower device is modelled by pausing the 
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from math import exp, isclose
-from typing import Annotated
+from typing import Annotated, override
 
 import numpy as np
-from typing_extensions import override
 
 from harness.errors import require
 from harness.rules import Component, Why, Within

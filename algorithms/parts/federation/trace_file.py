@@ -63,7 +63,7 @@ class TraceFile:
             clients.append(client)
         return np.array(clients, dtype=float)[self.owners]
 
-    def __deepcopy__(self, memo: dict) -> "TraceFile":
+    def __deepcopy__(self, memo: dict) -> TraceFile:
         return self  # nothing changes it
 
 

@@ -9,11 +9,10 @@ layer. Each gradient has its own node, which zero-bubble schedules and overlappi
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, override
 
 import torch
 from torch import Tensor
-from typing_extensions import override
 
 from harness.errors import UserError
 

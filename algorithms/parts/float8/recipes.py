@@ -40,16 +40,16 @@ class Cast(NamedTuple):
     data: Tensor
     scale: Tensor
 
-    def transposed(self) -> "Cast":
+    def transposed(self) -> Cast:
         """Return a transposed copy of a matrix with one scale. Float8 kernels need row-major operands."""
         return Cast(self.data.mT.contiguous(), self.scale)
 
-    def padded(self) -> "Cast":
+    def padded(self) -> Cast:
         """Return this matrix with its rows padded by zeros to a length that float8 kernels accept."""
         missing = -self.data.shape[-1] % MULTIPLE
         return Cast(pad(self.data, (0, missing)), self.scale) if missing else self
 
-    def piece(self, number: int, count: int) -> "Cast":
+    def piece(self, number: int, count: int) -> Cast:
         """Return one of `count` equal ranges of the rows of an activation."""
         if count == 1:
             return self

@@ -3,14 +3,13 @@
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import prod
-from typing import Any
+from typing import Any, override
 
 import torch
 import torch.distributed as dist
 from torch import nn
 from torch.distributed.fsdp import FSDPModule
 from torch.distributed.tensor import DTensor
-from typing_extensions import override
 
 from algorithms.parts.fsdp.wrapping import Sharding
 from algorithms.parts.split_models.local_parameters import LocalParameter, shards_of_dtensor

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import chain
-from typing import Any
+from typing import Any, override
 
 import torch
 import torch.distributed as dist
@@ -13,7 +13,6 @@ from torch.autograd.function import FunctionCtx
 from torch.distributed.device_mesh import DeviceMesh
 from torch.distributed.fsdp import MixedPrecisionPolicy, fully_shard
 from torch.distributed.tensor import Shard
-from typing_extensions import override
 
 from algorithms.parts.fsdp.blocks import find_untied_blocks
 from algorithms.parts.split_models.trace import tensors_in
@@ -67,7 +66,7 @@ class Sharding:
     prefetch: int = 0
     min_block_parameters: int = 0
 
-    def with_experts_on(self, replicas: dist.ProcessGroup) -> "Sharding":
+    def with_experts_on(self, replicas: dist.ProcessGroup) -> Sharding:
         """Return a copy whose experts are sharded among `replicas`, the workers that hold the same experts."""
         is_same = replicas is self.mesh.get_group()
         expert_mesh = self.mesh if is_same else mesh_of(replicas, torch.device(self.mesh.device_type))

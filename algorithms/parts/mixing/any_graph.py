@@ -13,10 +13,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
 from importlib import import_module
-from typing import Any
+from typing import Any, override
 
 import numpy as np
-from typing_extensions import override
 
 from algorithms.parts.mixing.edge_file import EdgeList, read_edges
 from algorithms.parts.mixing.matrices import Mixing

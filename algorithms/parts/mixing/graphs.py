@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass
 from math import isqrt
+from typing import override
 
 import numpy as np
-from typing_extensions import override
 
 from algorithms.parts.mixing.matrices import Mixing
 from harness.errors import require

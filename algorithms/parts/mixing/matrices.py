@@ -53,7 +53,7 @@ class Row:
     receives: dict[int, float]
     sends: tuple[int, ...]
 
-    def between(self, rank_of: Callable[[int], int]) -> "Row":
+    def between(self, rank_of: Callable[[int], int]) -> Row:
         """Return this row with each node of the graph replaced by its rank."""
         receives = {rank_of(node): weight for node, weight in self.receives.items()}
         return Row(self.own, receives, tuple(map(rank_of, self.sends)))

@@ -14,11 +14,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import KW_ONLY, dataclass
-from typing import Annotated, Any
+from typing import Annotated, Any, override
 
 import torch
 from torch import nn
-from typing_extensions import override
 
 from algorithms.flat import layout_behind
 from algorithms.parts.optimizers.bound import BoundOptimizer

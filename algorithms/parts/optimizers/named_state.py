@@ -9,10 +9,9 @@ and `key[3]` is torch's own key, such as "exp_avg" or "lr".
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 import torch
-from typing_extensions import override
 
 from algorithms.parts.optimizers.bound import BoundOptimizer
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer

@@ -6,9 +6,7 @@ carries these values to the optimizer.
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple, Self
-
-from typing_extensions import override
+from typing import Any, NamedTuple, Self, override
 
 
 class GroupRate(NamedTuple):

@@ -21,9 +21,7 @@ schedule.at(worker)`. Workers in lockstep get the same factor.
 import math
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal
-
-from typing_extensions import override
+from typing import TYPE_CHECKING, Literal, override
 
 from harness.rules import BelowOne, Component, Fraction, NonNegative, Positive, UpToOne
 from harness.state.parts import copy_part

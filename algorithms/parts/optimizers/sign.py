@@ -5,11 +5,10 @@ w <- (1 - eta * weight_decay) * w - eta * sign(g)
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, override
 
 import torch
 from torch import nn
-from typing_extensions import override
 
 from algorithms.parts.optimizers.built_in import Optimizer
 

@@ -7,11 +7,10 @@ import inspect
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pkgutil import resolve_name
-from typing import Any, Literal
+from typing import Any, Literal, override
 
 import torch
 from torch import nn
-from typing_extensions import override
 
 from algorithms.parts.optimizers.bound import BoundOptimizer
 from algorithms.parts.optimizers.built_in import Adam, Optimizer
@@ -137,6 +136,6 @@ def optimizer_class(name: str) -> Any:
     """Return the subclass of `torch.optim.Optimizer` with this import path, or None if there is none."""
     try:
         target = resolve_name(name)
-    except (ImportError, AttributeError, ValueError):
+    except ImportError, AttributeError, ValueError:
         return None
     return target if isinstance(target, type) and issubclass(target, torch.optim.Optimizer) else None

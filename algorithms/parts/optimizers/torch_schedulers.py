@@ -31,12 +31,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pkgutil import resolve_name
 from types import MethodType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, override
 from weakref import WeakKeyDictionary
 
 import torch
 from torch.optim.lr_scheduler import LRScheduler, OneCycleLR
-from typing_extensions import override
 
 from algorithms.parts.optimizers.built_in import PlainSGD, stand_ins
 from algorithms.parts.optimizers.scheduled_rate import GroupRate, ScheduledRate
@@ -302,7 +301,7 @@ def makes_scheduler(name: str) -> bool:
         if isinstance(target, type) and issubclass(target, Schedule | LRScheduler):
             return issubclass(target, LRScheduler)
         return "optimizer" in _inspect_parameters(name)
-    except (ImportError, AttributeError, ValueError, TypeError):
+    except ImportError, AttributeError, ValueError, TypeError:
         return False
 
 

@@ -2,8 +2,7 @@
 
 from abc import ABC
 from dataclasses import dataclass
-
-from typing_extensions import override
+from typing import override
 
 from algorithms.base import Preflight
 from algorithms.parts.parallelize.checks import check_parallelism

@@ -5,10 +5,9 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 from torch import Tensor, nn
-from typing_extensions import override
 
 from algorithms.parts.context.split import ContextSplit
 from algorithms.parts.fsdp.blocks import find_blocks

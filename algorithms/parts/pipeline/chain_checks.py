@@ -170,5 +170,5 @@ def _chain_gives_the_loss(problem: Layered) -> bool:
             # The loss of samples without labels is nan, which must count as equal on both sides.
             pairs = [(got.nan_to_num(), want.nan_to_num()) for got, want in pairs]
             return all((got - want).norm() <= 4 * torch.finfo(want.dtype).eps * want.norm() for got, want in pairs)
-        except (TypeError, RuntimeError, AttributeError):  # the layers do not fit together without the model's code
+        except TypeError, RuntimeError, AttributeError:  # the layers do not fit together without the model's code
             return False

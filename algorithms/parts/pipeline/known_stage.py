@@ -7,14 +7,13 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from copy import copy
 from functools import partial
-from typing import Any
+from typing import Any, override
 
 import torch
 import torch.distributed as dist
 from torch import nn
 from torch.distributed.pipelining.stage import PipelineStage
 from torch.nn.functional import pad
-from typing_extensions import override
 
 from algorithms.parts.pipeline.sends import Sends, without_values
 from algorithms.parts.pipeline.stage_shapes import cast_outputs

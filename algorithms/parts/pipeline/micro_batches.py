@@ -140,7 +140,7 @@ class Passes:
             if weighing and weighing.terms.in_model:  # the layers themselves compute terms of the loss
                 stage.watching = lambda chunk, weighing=weighing: weighing.layers(first + chunk)  # type: ignore[misc]
         if self._is_last and self._problem.has_chunked_loss:
-            targets = list(map(_ignore_padding, rows[1].split(self._size), counts))
+            targets = list(map(_ignore_padding, rows[1].split(self._size), counts, strict=True))
             last_module = stages[-1].submod
             stages[-1].expecting = lambda chunk: self._problem.expecting(last_module, targets[chunk])
         try:

@@ -24,7 +24,7 @@ model that branches, has unused parameters or has gradient hooks. Workers then w
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import Any, ClassVar, override
 
 import torch
 from torch.distributed.pipelining import (
@@ -35,7 +35,6 @@ from torch.distributed.pipelining import (
     ScheduleZBVZeroBubble,
 )
 from torch.distributed.pipelining.stage import PipelineStage
-from typing_extensions import override
 
 from harness.errors import require
 from harness.rules import Component

@@ -8,11 +8,10 @@ sends a third. Only the stages of a language model also drop their output once i
 """
 
 from collections import deque
-from typing import Any
+from typing import Any, override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from harness.environment.torch_private import _batch_p2p
 

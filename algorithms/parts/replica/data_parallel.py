@@ -2,9 +2,7 @@
 
 from abc import ABC
 from dataclasses import dataclass
-from typing import ClassVar
-
-from typing_extensions import override
+from typing import ClassVar, override
 
 from algorithms.base import Algorithm, Axis, Preflight
 from algorithms.parts.combining.gathering import check_gathering

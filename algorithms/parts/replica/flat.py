@@ -2,10 +2,10 @@
 
 from collections.abc import Callable, Collection
 from functools import cached_property
+from typing import override
 
 import torch
 from torch import nn
-from typing_extensions import override
 
 from algorithms.base import Axis
 from algorithms.parts.optimizers.built_in import FlatOptimizer, PlainSGD

@@ -2,9 +2,7 @@
 
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
-from typing import ClassVar
-
-from typing_extensions import override
+from typing import ClassVar, override
 
 from algorithms.base import Axis, Preflight
 from algorithms.parts.replica.flat import SingleReplica

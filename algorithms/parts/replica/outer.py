@@ -27,10 +27,9 @@ from abc import ABC
 from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass, replace
 from inspect import isabstract
-from typing import ClassVar
+from typing import ClassVar, override
 
 from torch import nn
-from typing_extensions import override
 
 from algorithms.base import Axis, KnownSettings, Preflight
 from algorithms.parts.combining.gathering import check_gathering

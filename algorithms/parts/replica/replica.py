@@ -2,11 +2,11 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator
+from typing import override
 
 import torch
 import torch.distributed as dist
 from torch import nn
-from typing_extensions import override
 
 from algorithms.parts.combining.combiner import Combiner
 from algorithms.parts.combining.gathering import CombinedMessages
@@ -114,7 +114,7 @@ class Replica(ABC):
         """Report the weights without counting a step."""
         self._report(None, samples=0, updates=0)
 
-    def optimizer_of(self, vector: torch.Tensor, is_whole: bool = False) -> "VectorOptimizer":
+    def optimizer_of(self, vector: torch.Tensor, is_whole: bool = False) -> VectorOptimizer:
         """Return an optimizer that updates another vector along the replica's gradient, in place of `step`.
 
         Call it once, on a replica that was built with `steps=False`. Checkpoints save the optimizer, not the vector.

@@ -8,11 +8,11 @@ from collections.abc import Collection
 from contextlib import nullcontext
 from functools import cached_property
 from math import prod
+from typing import override
 
 import torch
 import torch.distributed as dist
 from torch import nn
-from typing_extensions import override
 
 from algorithms.parts.replica.replica import Replica, Vector
 from algorithms.parts.replica.weights import Piece, Weights

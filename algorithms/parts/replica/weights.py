@@ -38,7 +38,7 @@ class Piece:
     cuts: Sequence[DimShard] = ()
 
     @classmethod
-    def of(cls, parameter: LocalParameter, held: torch.Tensor, groups: Sequence[dist.ProcessGroup]) -> "Piece":
+    def of(cls, parameter: LocalParameter, held: torch.Tensor, groups: Sequence[dist.ProcessGroup]) -> Piece:
         """Return this worker's piece of a tensor, divided further over each group that does not shard it yet."""
         piece = cls(parameter, held)
         if any(isinstance(shard, FlatShard) for shard in parameter.shards):
@@ -125,7 +125,7 @@ class Weights:
                 piece.held.copy_(piece.gather(rows))
             self._reload({slot.name for slot in self.layout})
 
-    def select(self, names: Collection[str]) -> "Weights":
+    def select(self, names: Collection[str]) -> Weights:
         """Return the subset of this worker's weights that belongs to the named parameters."""
         return Weights([piece for piece in self.pieces if piece.parameter.name in names], self._empty, self._reload)
 

@@ -4,10 +4,9 @@ from abc import ABC
 from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass
 from itertools import pairwise
-from typing import Annotated, ClassVar, Literal
+from typing import Annotated, ClassVar, Literal, override
 
 import torch
-from typing_extensions import override
 
 from algorithms.base import Preflight
 from algorithms.flat import flat_parameters

@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 from itertools import product
+from typing import override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.parts.compression.compressor import Compressor
 from algorithms.parts.replica.flat import FlatReplica

@@ -2,9 +2,9 @@
 
 from functools import cached_property
 from operator import itemgetter
+from typing import override
 
 import torch
-from typing_extensions import override
 
 from algorithms.parts.combining.combiner import Combiner
 from algorithms.parts.combining.rules import find_combining

@@ -15,11 +15,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from itertools import compress, product
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.parts.compression.compressor import Compressor
 from algorithms.parts.optimizers.built_in import FlatOptimizer

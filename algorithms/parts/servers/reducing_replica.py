@@ -1,10 +1,10 @@
 """A data parallel group of workers that reduces each bucket to its leader during the backward pass."""
 
 from collections.abc import Collection
+from typing import override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.parts.replica.flat import SingleReplica
 from algorithms.parts.step.gradient import GradientAlgorithm

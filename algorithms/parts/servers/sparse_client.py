@@ -1,11 +1,10 @@
 """The worker's side of parameter servers for a model with sparse tables; `sparse_shard.py` describes the messages."""
 
 from collections.abc import Sequence
-from typing import cast
+from typing import cast, override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.parts.compression.compressor import Uncompressed
 from algorithms.parts.replica.replica import Replica

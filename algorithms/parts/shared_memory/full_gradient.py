@@ -3,9 +3,9 @@
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext
+from typing import override
 
 import torch
-from typing_extensions import override
 
 from algorithms.parts.shared_memory.kernel_loop import make_chunks, merge_compiled, run_compiled
 from algorithms.parts.shared_memory.replicas import SharedModelCopy

@@ -20,10 +20,9 @@ Samples count as processed once their updates are merged into the common model, 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import Literal, get_args
+from typing import Literal, get_args, override
 
 import torch
-from typing_extensions import override
 
 from algorithms.parts.shared_memory.precision import decode, encode
 from algorithms.parts.shared_memory.vector import SharedVector

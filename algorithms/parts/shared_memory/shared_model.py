@@ -5,10 +5,9 @@ These settings can be combined with every method: SGD, SVRG, coordinate descent 
 
 from dataclasses import dataclass
 from functools import partial
-from typing import ClassVar
+from typing import ClassVar, override
 
 import torch
-from typing_extensions import override
 
 from algorithms.base import Algorithm, Preflight, Takes
 from algorithms.flat import flat_parameters

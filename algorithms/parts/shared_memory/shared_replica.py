@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 from contextlib import AbstractContextManager
+from typing import override
 
 import torch
-from typing_extensions import override
 
 from algorithms.flat import flat_parameters
 from algorithms.parts.replica.flat import FlatReplica

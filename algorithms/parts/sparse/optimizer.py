@@ -2,11 +2,10 @@
 
 from collections.abc import Collection, Mapping
 from dataclasses import replace
-from typing import cast
+from typing import cast, override
 
 import torch
 from torch import nn
-from typing_extensions import override
 
 from algorithms.parts.optimizers.bound import BoundOptimizer
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
@@ -98,7 +97,7 @@ def _try_step(bound: BoundOptimizer, tables: Collection[str], row: int, learning
     states = [state for state in bound.state.values() if isinstance(state, dict)]
     values = [value for state in states for value in state.values()]
     has_sparse_state = any(isinstance(value, torch.Tensor) and value.is_sparse for value in values)
-    return all(map(torch.equal, other_rows, before)) and not has_sparse_state
+    return all(map(torch.equal, other_rows, before, strict=True)) and not has_sparse_state
 
 
 def _bind_with_tables(

@@ -83,7 +83,7 @@ class RowFormat:
         longest = max(map(self.count_bytes, counts))
         size = max(1, ceil(longest / _INDEX_BYTES)) * _INDEX_BYTES  # every rank's indices must be aligned
         messages = _all_gather(self.pack(tables, size - self.count_bytes(own_counts)), num_ranks, group)
-        tables_by_rank = map(self.unpack, messages, counts)
+        tables_by_rank = map(self.unpack, messages, counts, strict=True)
         return [sum_rows(terms) for terms in zip(*tables_by_rank, strict=True)]
 
     def _list_sizes(self, counts: Sequence[int]) -> list[int]:

@@ -5,11 +5,11 @@ model, and keeps only its own weights.
 """
 
 from collections.abc import Mapping, Sequence
+from typing import override
 
 import torch
 import torch.distributed as dist
 from torch import nn
-from typing_extensions import override
 
 from algorithms.parts.optimizers.bound import BoundOptimizer
 from algorithms.parts.optimizers.built_in import Optimizer

@@ -2,11 +2,11 @@
 
 from collections.abc import Callable, Sequence
 from itertools import accumulate
+from typing import override
 
 import torch
 import torch.distributed as dist
 from torch import nn
-from typing_extensions import override
 
 from algorithms.flat import flatten_
 from algorithms.parts.split_models.local_parameters import LocalParameter

@@ -12,12 +12,11 @@ a parameter takes
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 import torch
 import torch.distributed as dist
 from torch import nn
-from typing_extensions import override
 
 from algorithms.flat import flatten_
 from algorithms.parts.split_models.flat_parameters import slots_of

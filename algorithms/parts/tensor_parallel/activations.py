@@ -13,12 +13,11 @@ A sum is an all-reduce. All collectives are called through torch.distributed, wh
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, override
 
 import torch
 import torch.distributed as dist
 from torch.nn.functional import linear
-from typing_extensions import override
 
 POSITIONS = 1  # the sequence dimension of an activation of shape (samples, positions, features)
 

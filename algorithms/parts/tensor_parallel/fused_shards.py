@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from algorithms.parts.split_models.local_parameters import DimShard, shard_along
 

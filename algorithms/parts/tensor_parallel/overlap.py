@@ -21,13 +21,12 @@ in flight, `_WeightGradient` computes the gradient of the weight. `_Wait` then w
 # C: pieces, T: ranks, P: positions of one piece on one rank, F: features
 
 from math import gcd
-from typing import Any
+from typing import Any, override
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
 from torch.nn.functional import linear
-from typing_extensions import override
 
 from algorithms.parts.tensor_parallel.activations import TensorGroup
 
@@ -94,7 +93,7 @@ class OverlappingGroup(TensorGroup):
         """Return all positions in shape (C, T, P, F)."""
         return x.contiguous().view(gcd(self.pieces, len(x) * x.shape[1] // self.size), self.size, -1, *x.shape[2:])
 
-    def _enter_early(self, x: Tensor) -> tuple[Tensor, Tensor, "_InFlight"]:
+    def _enter_early(self, x: Tensor) -> tuple[Tensor, Tensor, _InFlight]:
         """Return the layers' whole input, whose all-gather may be in flight, this rank's shard, and the collectives."""
         shard = cast_like_autocast(x)
         shared = _InFlight(self)

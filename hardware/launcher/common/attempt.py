@@ -42,7 +42,7 @@ class Attempt(Execution):
     logged: list[Logged] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     num_spawned: int = 0
-    earlier: list["Attempt"] = field(default_factory=list)
+    earlier: list[Attempt] = field(default_factory=list)
 
 
 def with_spawns(parent: Attempt, spawns: Sequence[Attempt]) -> Attempt:

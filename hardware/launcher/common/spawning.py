@@ -54,7 +54,7 @@ def may_read_node(function: Callable[..., Any], arguments: Iterable[object]) -> 
     return bool(_find_reach([function], arguments).names & {"NODE_RANK", "GROUP_RANK"})
 
 
-def _find_reach(functions: Iterable[object], arguments: Iterable[object], owner: type = object) -> "_Reach":
+def _find_reach(functions: Iterable[object], arguments: Iterable[object], owner: type = object) -> _Reach:
     """Collect the names that the functions, and functions among their arguments, may use. `owner` is their class."""
     reach = _Reach(owner)
     reach.follow(functions)

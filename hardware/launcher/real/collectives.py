@@ -181,7 +181,7 @@ class Collectives:
         if name not in self._ranks or len(self._ranks[name][0]) != group.size():
             try:
                 ranks = dist.get_process_group_ranks(group)
-            except (KeyError, ValueError):  # torch does not list a group that the script has built itself
+            except KeyError, ValueError:  # torch does not list a group that the script has built itself
                 ranks = list(range(group.size()))
             self._ranks[name] = ranks, frozenset(ranks)
         return self._ranks[name]

@@ -60,7 +60,7 @@ class Job:
         (folder / "job").write_bytes(pickle.dumps(self))
 
     @staticmethod
-    def read(folder: Path) -> "Job":
+    def read(folder: Path) -> Job:
         """Return the job in a folder."""
         return pickle.loads((folder / "job").read_bytes())
 

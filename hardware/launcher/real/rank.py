@@ -13,12 +13,11 @@ from contextlib import suppress
 from functools import partial
 from multiprocessing.process import BaseProcess
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 import numpy as np
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from hardware.launcher.common import wandb_calls
 from hardware.launcher.common.guard import descendants

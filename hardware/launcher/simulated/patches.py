@@ -202,6 +202,7 @@ def _simulate_groups() -> Iterator[None]:
             size = _here.num_ranks
             rank = _here.rank or 0
             store = _here.store
+        group: Any  # a simulated group, or torch's mark for a rank that is no member
         group, store = new_group(size, rank, ranks, dist.Backend(BACKEND), store, *arguments, **options)
         if group is not dist.GroupMember.NON_GROUP_MEMBER:
             c10d._world.pg_map[group] = backend, c10d._world.pg_map[group][1]  # `get_backend` returns it

@@ -8,11 +8,10 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from hardware.real.backend import pair_gather
 from hardware.routes import Pairs

@@ -5,8 +5,7 @@ a length of the set-up: the last rank that is ready, or one whose patience has r
 """
 
 import time
-
-from typing_extensions import override
+from typing import override
 
 from hardware.real.control.stragglers import Straggler
 from hardware.real.timing.host_clock import HostClock

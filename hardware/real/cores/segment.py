@@ -43,7 +43,7 @@ class Segment:
         length = os.fstat(self.fd).st_size - offset if length_bytes is None else length_bytes
         return mmap.mmap(self.fd, length, flags=mmap.MAP_SHARED if shared else mmap.MAP_PRIVATE, offset=offset)
 
-    def reopen(self) -> "Segment":
+    def reopen(self) -> Segment:
         """Open the same memory as a new file description, to which locks can belong. Only Linux can do that."""
         segment = Segment.__new__(Segment)
         segment.fd = os.open(f"/proc/self/fd/{self.fd}", os.O_RDWR | os.O_CLOEXEC)

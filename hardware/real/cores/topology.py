@@ -89,7 +89,7 @@ class Topology:
         nodes = {core.node for core in self.cores}
         return max(len(packages), min(len(nodes), 2))
 
-    def group_nodes(self) -> "Topology":
+    def group_nodes(self) -> Topology:
         """Return the same machine with its real sockets, each of which may have several NUMA nodes."""
         return self.with_sockets(self.count_real_sockets())
 
@@ -99,7 +99,7 @@ class Topology:
         sockets = min(self.count_real_sockets(), cores)
         return Layout(sockets, math.ceil(cores / sockets), cores)
 
-    def choose_cores(self, num_places: int = FEWEST_PLACES, policy: str = "spread") -> "Topology":
+    def choose_cores(self, num_places: int = FEWEST_PLACES, policy: str = "spread") -> Topology:
         """Return a topology without spare cores: the fast ones, and as many slow ones as `num_places` needs."""
         cores = tuple(core for core in self.cores if core.cpus[0] not in self.spare_cpus)
         for core in self.cores:
@@ -107,7 +107,7 @@ class Topology:
                 cores += (core,)
         return Topology(cores, self.virtual)
 
-    def with_sockets(self, num_sockets: int) -> "Topology":
+    def with_sockets(self, num_sockets: int) -> Topology:
         """Return the same machine with `num_sockets` sockets.
 
         The sockets are the machine's first processors, each with all its NUMA nodes. With too few processors, the nodes

@@ -75,7 +75,7 @@ class CoreWatch:
             busy_s = len(self._cpus) * wall_s - unused_s  # a CPU is busy whenever it is not unused
             own_s, runner_s = self._read_cpu_times()
             return host, (wall_s, delay_s, busy_s, own_s, runner_s)
-        except (OSError, LookupError):
+        except OSError, LookupError:
             return None
 
     def _read_cpu_times(self) -> tuple[float, float]:

@@ -4,9 +4,9 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from threading import Lock, get_ident
+from typing import override
 
 import numpy as np
-from typing_extensions import override
 
 from hardware.real.timing.cpu_time import read_cpu_time
 from hardware.real.timing.thinning import Conversion, Thinner

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import override
 
 import torch
-from typing_extensions import override
 
 from hardware.real.timing.meter import Log, Meter
 from harness.core.contract.host_memory import HostMemory

@@ -12,11 +12,10 @@ from array import array
 from collections import deque
 from collections.abc import Callable, Iterable
 from threading import Lock
-from typing import Protocol, Self
+from typing import Protocol, Self, override
 
 import numpy as np
 import torch
-from typing_extensions import override
 
 MAX_PENDING = 4096  # the most CUDA events that are kept, of about 100 bytes each
 NEW_READINGS = 65_536  # after this many new readings, the stopwatch forgets the times of readings that no log needs

@@ -14,8 +14,7 @@ sender. If the sender computes the same hash, no earlier message is under way, s
 import mmap
 from collections.abc import Sequence
 from itertools import count
-
-from typing_extensions import override
+from typing import override
 
 from hardware.real.transport.doorbells import AT_ONCE, NEVER, ON_DEMAND
 from hardware.real.transport.mail import Mail

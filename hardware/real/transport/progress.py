@@ -17,8 +17,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import accumulate
-
-from typing_extensions import override
+from typing import override
 
 from hardware.real.cores import scheduling
 from hardware.real.cores.segment import Segment, round_up
@@ -95,7 +94,7 @@ class Progress:
     def __init__(self, segment: Segment, rank: int, num_ranks: int, has_own_core: Callable[[], bool]) -> None:
         sizes = _list_sizes(num_ranks)
         offsets = accumulate(sizes, initial=0)
-        bells_memory, mail_memory, outboxes = map(segment.map, sizes, offsets)
+        bells_memory, mail_memory, outboxes = map(segment.map, sizes, offsets, strict=False)
         self.segment = segment
         self.bells = Doorbells(bells_memory, rank, num_ranks)
         self.messages = Messages(outboxes, Mail(mail_memory, self.bells, num_ranks), rank)

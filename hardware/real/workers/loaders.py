@@ -221,7 +221,7 @@ class _Loaders:
         process = next(self._turns)
         return _Request(process, *process.ask(indices.numpy(), stream), self._pinning)
 
-    def read_parts(self, ahead: int) -> list["_LoadedPart"]:
+    def read_parts(self, ahead: int) -> list[_LoadedPart]:
         return [_LoadedPart(process, ahead) for process in self._processes]
 
 

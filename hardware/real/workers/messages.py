@@ -69,7 +69,7 @@ class Arrived:
     num_ranks: int | None = None
 
     @classmethod
-    def to_share(cls, name: str, tensor: torch.Tensor, node: int | None) -> "Arrived":
+    def to_share(cls, name: str, tensor: torch.Tensor, node: int | None) -> Arrived:
         """Return the message for a call of `shared`."""
         where = "" if node is None else f" on node {node}"
         detail = f"{name!r} of shape {tuple(tensor.shape)} and {tensor.dtype}{where}"

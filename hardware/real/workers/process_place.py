@@ -6,9 +6,9 @@ from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
 from threading import Lock
+from typing import override
 
 import torch
-from typing_extensions import override
 
 from hardware.real.backend.gloo_threads import has_own_core
 from hardware.real.control.counters import SharedCounters

@@ -219,7 +219,7 @@ class _Parent:
         rank = self._open[pipe]
         try:
             message = pipe.recv()
-        except (EOFError, ConnectionResetError):
+        except EOFError, ConnectionResetError:
             return False  # the process's sentinel reports its end
         match message:
             case Arrived():

@@ -8,11 +8,10 @@ import time
 from array import array
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from typing import Any
+from typing import Any, override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from hardware.real.backend import gloo_threads
 from hardware.real.backend.aside import AsideGroup

@@ -60,7 +60,7 @@ class Job:
     saves: bool
 
     @classmethod
-    def of(cls, crew: Crew, program: Program, clocks: list[str]) -> "Job":
+    def of(cls, crew: Crew, program: Program, clocks: list[str]) -> Job:
         """Return the job for a program whose data rank 0 has loaded."""
         return cls(
             crew=crew,

@@ -16,10 +16,10 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
+from typing import override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from hardware.real.control.pauses import PauseFlag
 from hardware.real.world.world_store import WorldStore

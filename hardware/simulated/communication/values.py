@@ -61,7 +61,7 @@ class Call:
         """Return the input at an index, multiplied by the factor."""
         return self.inputs[place] if self.factor is None else self.inputs[place] * self.factor
 
-    def agrees(self, other: "Call") -> bool:
+    def agrees(self, other: Call) -> bool:
         """Return whether both are the same call."""
         if self.operation != other.operation or len(self.matched) != len(other.matched):
             return False

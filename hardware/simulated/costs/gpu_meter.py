@@ -3,11 +3,10 @@
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, override
 
 import torch
 from torch import Tensor
-from typing_extensions import override
 
 from hardware.simulated.costs.counts.matmuls import first_matrix
 from hardware.simulated.costs.counts.operands import tensors

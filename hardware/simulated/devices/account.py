@@ -33,7 +33,7 @@ class Split:
     idle_s: float
     hidden_s: float
 
-    def since(self, before: "Split") -> "Split":
+    def since(self, before: Split) -> Split:
         """Return the seconds that were spent since the earlier split `before`."""
         return Split(*[getattr(self, field.name) - getattr(before, field.name) for field in fields(self)])
 
@@ -65,7 +65,7 @@ class Account:
         self.origin_s = 0.0
         self.packed_from_s = inf
 
-    def stream(self) -> "Intervals":
+    def stream(self) -> Intervals:
         """Add another stream, and return the intervals that record its compute time."""
         self.streams.append(Intervals())
         return self.streams[-1]
@@ -90,7 +90,7 @@ class Account:
         if begin_s < end_s and len(self.waits) < self.events_kept:
             self.waits.append(Waited(name, begin_s, end_s))
 
-    def clip_to_run(self, intervals: "Intervals", end_s: float = inf) -> np.ndarray:
+    def clip_to_run(self, intervals: Intervals, end_s: float = inf) -> np.ndarray:
         """Return the parts of intervals between `origin_s` and `end_s`, counted from `origin_s`."""
         bounds = intervals.until(end_s)
         if not self.origin_s:

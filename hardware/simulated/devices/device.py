@@ -7,11 +7,10 @@ from contextlib import suppress
 from ctypes import c_double, c_int64, pointer
 from datetime import timedelta
 from functools import partial
-from typing import ClassVar
+from typing import ClassVar, override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from hardware.simulated.communication.exchange import Part
 from hardware.simulated.costs.pace import Pace

@@ -50,7 +50,7 @@ class Outstanding:
         self.works: dict[int, dist.Work] = {}
         self._futures: deque[ExchangeFuture] = deque()
 
-    def add(self, future: "ExchangeFuture") -> None:
+    def add(self, future: ExchangeFuture) -> None:
         """Add a future, and complete the oldest ones whose operations have ended."""
         while self._futures and self._futures[0].over.at_s <= self._engine.current.local_s:
             self._complete_oldest()
@@ -144,7 +144,7 @@ class ExchangeFuture(torch.futures.Future):
         """Return the future of what `callback` returns for this one."""
         return self.follow(_Follower(self, self, callback))
 
-    def follow(self, follower: "_Follower") -> "_Follower":
+    def follow(self, follower: _Follower) -> _Follower:
         """Complete another future directly after this one."""
         _call_at_end_of_backward(self._complete_or_raise)
         if _has_value(self):
@@ -269,10 +269,11 @@ def simulated(outstanding_of_thread: Callable[[], Outstanding | None]) -> Iterat
     future_methods: _Meanings = {"wait": complete_before(_wait), "value": complete_before(_value)}
     future_methods |= {"done": lambda future: get_outstanding().try_to_complete(future)}
     works: _Meanings = {"_create_work_from_future": complete_before(native._create_work_from_future)}
+    works["_register_work"] = register_work
     replacements: list[tuple[Any, _Meanings]] = [
         (_Future, future_methods),
         (torch._C, {"wait": complete_before(_wait)}),
-        (native, works | {"_register_work": register_work}),
+        (native, works),
     ]
     if missing(_DDP):  # this version of torch lacks internals that are replaced below, so DDP is refused
         replacements.append((torch.nn.parallel.DistributedDataParallel, {"__init__": lambda *_, **__: require(_DDP)}))

@@ -1,7 +1,8 @@
 """The time that a simulated GPU and its host take to read and update a tensor in the host's shared memory."""
 
+from typing import override
+
 import torch
-from typing_extensions import override
 
 from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.engine.engine import Engine

@@ -20,11 +20,10 @@ from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from math import inf
-from typing import Any
+from typing import Any, override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from hardware.simulated.communication.exchange import Part
 from hardware.simulated.communication.values import is_fake
@@ -61,16 +60,16 @@ class StreamCalls(ABC):
     def mark(self) -> Signal:
         """Return a signal that happens when all earlier work has ended, no earlier than now."""
 
-    def wait_stream(self, stream: "StreamCalls") -> None:
+    def wait_stream(self, stream: StreamCalls) -> None:
         """Make this stream wait for all work issued to another stream so far."""
         self.put(stream.mark())
 
-    def wait_event(self, event: "Event") -> None:
+    def wait_event(self, event: Event) -> None:
         """Make this stream wait for the event, if the event was recorded."""
         if event.signal is not None:
             self.put(event.signal)
 
-    def record_event(self, event: "Event | None" = None) -> "Event":
+    def record_event(self, event: Event | None = None) -> Event:
         """Record an event behind all work of this stream."""
         event = event or Event(self.device)
         event.record(self)
@@ -100,7 +99,7 @@ class Stream(StreamCalls):
         behind_s: the end of the last exchange that this work has waited for, directly or through other streams.
     """
 
-    def __init__(self, device: "StreamDevice", carries: bool = False) -> None:
+    def __init__(self, device: StreamDevice, carries: bool = False) -> None:
         self.device = device
         self.end_s = self.behind_s = 0.0
         self.made_up = 0  # for how many of `device.collectives` this stream has made up the compute time that it lost
@@ -198,7 +197,7 @@ class Event:
         """Return whether the event has completed by the host's time, or was never recorded."""
         return self.signal is None or self.device.passed(self.signal)
 
-    def elapsed_time(self, end: "Event") -> float:
+    def elapsed_time(self, end: Event) -> float:
         """Return the milliseconds between two events, after waiting for both."""
         self.synchronize()
         end.synchronize()

@@ -1,8 +1,7 @@
 """The virtual clock that the running activity reads."""
 
 from contextlib import AbstractContextManager
-
-from typing_extensions import override
+from typing import override
 
 from hardware.simulated.engine.engine import Engine
 from harness.core.contract.clock import Clock

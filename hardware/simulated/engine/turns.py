@@ -81,7 +81,7 @@ class Locks:
         lock.last = rank
         try:
             yield
-        except (Aborted, Died):
+        except Aborted, Died:
             raise  # a rank that has died does not release its locks
         except BaseException:
             self._release(lock)

@@ -3,9 +3,7 @@
 from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import ClassVar, Literal, Self
-
-from typing_extensions import override
+from typing import ClassVar, Literal, Self, override
 
 from hardware.base import Execution, Hardware, crowd
 from hardware.real.transport.choice import TransportSetting

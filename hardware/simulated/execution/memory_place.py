@@ -2,9 +2,9 @@
 
 from collections.abc import Mapping
 from dataclasses import replace
+from typing import override
 
 import torch
-from typing_extensions import override
 
 from hardware.simulated.communication.values import described
 from hardware.simulated.devices.device import Device

@@ -3,12 +3,11 @@
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from functools import cached_property, partial
-from typing import Any
+from typing import Any, override
 
 import numpy as np
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from hardware.simulated.costs.compute import Made
 from hardware.simulated.devices.device import Device

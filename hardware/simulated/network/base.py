@@ -4,10 +4,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from difflib import get_close_matches
-from typing import ClassVar
+from typing import ClassVar, override
 
 import numpy as np
-from typing_extensions import override
 
 from harness.errors import UserError, require
 from harness.rules import Component, Count, NonNegative, optional
@@ -61,7 +60,7 @@ class Network(Component, ABC):
         """Return the site of each device, shape (num_devices,). NCCL sends as little as possible between sites."""
         return np.zeros(num_devices, np.int64)
 
-    def place_servers(self, first_server: int) -> "Network":
+    def place_servers(self, first_server: int) -> Network:
         """Return this network with the devices from `first_server` on at the place that it states for servers."""
         return self
 

@@ -1,9 +1,9 @@
 """Hosts whose GPUs share one Ethernet card, and NCCL over TCP between them."""
 
 from dataclasses import dataclass
+from typing import override
 
 import numpy as np
-from typing_extensions import override
 
 from hardware.simulated.network.base import Network, Wires, name_ports
 from hardware.simulated.network.protocol import Nccl

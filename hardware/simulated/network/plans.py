@@ -99,7 +99,7 @@ class Plan:
             return np.where(payload_bytes > 0, np.minimum(most, payload_bytes / self.efficiency / self.gap_s), most)
         return most
 
-    def latencies_s(self, step: "Step", routed_s: np.ndarray) -> np.ndarray:
+    def latencies_s(self, step: Step, routed_s: np.ndarray) -> np.ndarray:
         """Return the latency of each transfer of a step, including what the library adds.
 
         Args:

@@ -3,10 +3,9 @@
 from abc import ABC, abstractmethod
 from dataclasses import dataclass, field, replace
 from math import log2
-from typing import ClassVar, Self
+from typing import ClassVar, Self, override
 
 import numpy as np
-from typing_extensions import override
 
 from hardware.real.transport.choice import Transport
 from hardware.simulated.network import hierarchy, plans

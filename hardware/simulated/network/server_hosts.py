@@ -1,9 +1,9 @@
 """A network in which servers sit on the workers' hosts or on hosts of their own, for `algorithm.servers_on`."""
 
 from dataclasses import dataclass
+from typing import override
 
 import numpy as np
-from typing_extensions import override
 
 from hardware.simulated.network.base import Network, Wires, name_ports
 

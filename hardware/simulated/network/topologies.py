@@ -10,10 +10,9 @@ from dataclasses import dataclass
 from itertools import pairwise
 from math import ceil, prod
 from operator import itemgetter
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, Any, ClassVar, override
 
 import numpy as np
-from typing_extensions import override
 
 from hardware.simulated.network.base import GroupedNetwork, Network, Wires, name_ports
 from hardware.simulated.network.graphs import find_shortest_paths, is_edge

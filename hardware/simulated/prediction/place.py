@@ -1,6 +1,6 @@
 """The `Place` of a rank with fake tensors, which also records its steps and counts its memory."""
 
-from typing_extensions import override
+from typing import override
 
 from hardware.simulated.devices.device import Device
 from hardware.simulated.devices.streams import StreamDevice

@@ -5,8 +5,7 @@ import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-
-from typing_extensions import override
+from typing import override
 
 from hardware.base import Execution
 from hardware.simulated.execution.building import BUILDER

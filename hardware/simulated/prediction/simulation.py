@@ -3,8 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-
-from typing_extensions import override
+from typing import override
 
 from hardware.base import WorkerReport
 from hardware.simulated.communication.fabric import Fabric

@@ -6,10 +6,9 @@ It repeats the requests (calls to the simulator) that the rank made in the recor
 import struct
 from collections import Counter, deque
 from functools import lru_cache
-from typing import Any
+from typing import Any, override
 
 import torch
-from typing_extensions import override
 
 from hardware.simulated.communication import values
 from hardware.simulated.communication.channel import Channel

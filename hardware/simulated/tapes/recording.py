@@ -10,11 +10,10 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache, partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 import torch
 from torch import nn
-from typing_extensions import override
 
 from hardware.simulated.communication.channel import Channel
 from hardware.simulated.communication.exchange import Part

@@ -5,8 +5,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from functools import partial
-
-from typing_extensions import override
+from typing import override
 
 from hardware.simulated.communication.sizing import FREE, Size
 from hardware.simulated.devices.streams import StreamDevice

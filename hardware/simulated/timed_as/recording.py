@@ -3,9 +3,7 @@
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import NamedTuple
-
-from typing_extensions import override
+from typing import NamedTuple, override
 
 from hardware.base import Execution
 from hardware.simulated.communication.sizing import Size

@@ -3,8 +3,7 @@
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
-
-from typing_extensions import override
+from typing import override
 
 from hardware.simulated.costs.compute import Charge, Compute, Made, Roofline
 

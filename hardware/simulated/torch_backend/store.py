@@ -35,7 +35,7 @@ class SimulatedStore(dist.Store):
         shares: another store with the same values; None for a new one.
     """
 
-    def __init__(self, engine: Engine, timeout: timedelta = TIMEOUT, shares: "SimulatedStore | None" = None) -> None:
+    def __init__(self, engine: Engine, timeout: timedelta = TIMEOUT, shares: SimulatedStore | None = None) -> None:
         super().__init__()
         self._engine = engine
         self.set_timeout(timeout)
@@ -52,7 +52,7 @@ class SimulatedStore(dist.Store):
         self._queues = keys.queues
         self._written = keys.written
 
-    def view(self, timeout: timedelta = TIMEOUT) -> "SimulatedStore":
+    def view(self, timeout: timedelta = TIMEOUT) -> SimulatedStore:
         """Return a rank's own handle on the same values."""
         self._views.append(SimulatedStore(self._engine, timeout, self))
         return self._views[-1]

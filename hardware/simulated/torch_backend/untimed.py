@@ -10,18 +10,17 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Any
+from typing import Any, override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from hardware.simulated.communication.values import Call, unwatched
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.engine.engine import Engine
 from harness.errors import WorkerFailed
 
-_active: ContextVar["UntimedCollectives | None"] = ContextVar("untimed collectives", default=None)
+_active: ContextVar[UntimedCollectives | None] = ContextVar("untimed collectives", default=None)
 
 
 @dataclass

@@ -13,7 +13,7 @@ from hardware.simulated.torch_tools.compiling import CompilerFailed, NoCompiler,
 
 
 @contextmanager
-def guard_gil(running: "array[int]", beats: "array[int]") -> Iterator[int]:
+def guard_gil(running: array[int], beats: array[int]) -> Iterator[int]:
     """In this block, let the running rank wait without the GIL if it has been blocked with it for about two seconds.
 
     Args:
@@ -45,7 +45,7 @@ def _load_watch() -> Callable[[int, int, int], None] | None:
     """Return the library's function, which runs without the GIL; None if it cannot be built."""
     try:
         watch = ctypes.CDLL(str(compiled("gil", [Path(__file__).with_name("gil.cpp")]))).twinclock_watch_gil
-    except (NoCompiler, CompilerFailed, OSError):
+    except NoCompiler, CompilerFailed, OSError:
         return None
     watch.argtypes = ctypes.c_void_p, ctypes.c_void_p, ctypes.c_int
     watch.restype = None

@@ -73,7 +73,7 @@ def read_state(thread_id: int) -> ThreadState:
         number, *arguments = (_TASKS / str(thread_id) / "syscall").read_text().split()
         status = (_TASKS / str(thread_id) / "status").read_text()
         stat = (_TASKS / str(thread_id) / "stat").read_text()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ThreadState("running")
     if not number.isdigit():
         return ThreadState("running")

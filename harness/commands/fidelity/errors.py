@@ -67,7 +67,7 @@ def table(results: Sequence[Result]) -> Iterator[str]:
         rows.append([name, result.case.detail, str(result.num_workers), *real, *errors])
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in (rows[0], ["-" * width for width in widths], *rows[1:]):
-        yield f"| {' | '.join(map(str.ljust, row, widths))} |"
+        yield f"| {' | '.join(map(str.ljust, row, widths, strict=True))} |"
 
 
 def _judge_error(result: Result, calibration: str) -> str:

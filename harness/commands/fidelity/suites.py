@@ -61,7 +61,7 @@ class Suite:
     most_runs: int
     limit_s: float
 
-    def changed(self, settings: Sequence[str]) -> "Suite":
+    def changed(self, settings: Sequence[str]) -> Suite:
         """Return the suite with a user's settings, each of which may have several values, as in a sweep.
 
         Raises:

@@ -28,7 +28,7 @@ def main(arguments: Sequence[str]) -> int:
     except KeyboardInterrupt:
         print("interrupted", file=sys.stderr)
         return 130
-    except (OutputClosed, BrokenPipeError):
+    except OutputClosed, BrokenPipeError:
         return 128 + signal.SIGPIPE
     except MISTAKES as error:
         print(getattr(error, "details", ""), f"error: {sentence(error)}", sep="", file=sys.stderr)

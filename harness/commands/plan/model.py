@@ -164,7 +164,7 @@ class Model:
         blocks = find_untied_blocks(find_blocks(model := shapes_of(problem), problem)[1], model)
         inside = weights_of(problem, blocks)
         whole = weights_of(problem, [model])
-        rest = (Count(*map(operator.sub, *pair)) for pair in zip(whole, inside, strict=True))
+        rest = (Count(*map(operator.sub, *pair, strict=True)) for pair in zip(whole, inside, strict=True))
         return weights_of(problem, sorted(blocks, key=count_parameters)[-1:]), Weights(*rest)
 
     def ranks(self, pipeline: int, stages: int) -> list[Rank]:

@@ -88,7 +88,7 @@ class Question:
         parent = name.split(".")[0]  # setting the whole "mesh" also pins "mesh.tensor"
         return not self.pinned.isdisjoint({f"algorithm.{name}", f"algorithm/{name}", f"algorithm.{parent}"})
 
-    def with_gpus(self, gpus: int) -> "Question":
+    def with_gpus(self, gpus: int) -> Question:
         """Return the same question for a larger cluster."""
         settings = [setting for setting in self.settings if key_of(setting) != "hardware.num_workers"]
         return replace(self, setup=self.setup.with_workers(gpus), settings=[*settings, f"hardware.num_workers={gpus}"])

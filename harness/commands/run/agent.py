@@ -41,7 +41,7 @@ def _convert_parameter(argument: str) -> list[str]:
         return [argument]
     try:
         value = ast.literal_eval(text)
-    except (ValueError, SyntaxError, TypeError):
+    except ValueError, SyntaxError, TypeError:
         value = text
     is_converted = value is None or isinstance(value, dict | list)
     return list(_flatten(key, value)) if is_converted else [f"{key}={text}"]

@@ -19,9 +19,7 @@ class JobLost(WorkerFailed):
     """A job has ended without a result."""
 
 
-def call_in_jobs(
-    settings: Mapping[str, Any], functions: Sequence[Callable[[], Any]]
-) -> Generator[tuple[int, Any], None, None]:
+def call_in_jobs(settings: Mapping[str, Any], functions: Sequence[Callable[[], Any]]) -> Generator[tuple[int, Any]]:
     """Call each function in a job with these settings, and yield its index and its result as soon as it has ended.
 
     The jobs that do not fit into Slurm's queue are submitted when the others have ended.

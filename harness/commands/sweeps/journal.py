@@ -53,7 +53,7 @@ class Ended:
         """Whether Slurm may still have the job. It may requeue one that was interrupted or has failed."""
         return bool(self.job_id) and self.status not in ("finished", "skipped") and not self.is_settled
 
-    def again(self) -> "Ended":
+    def again(self) -> Ended:
         """Return the entry for a job that a resumed sweep skips, because it finished before."""
         return replace(self, status="skipped", result=f"finished before: {self.result}")
 

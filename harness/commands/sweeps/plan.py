@@ -282,7 +282,7 @@ def _require_runnable(jobs: Sequence[Job], noun: str = "job") -> None:
         raise UserError(job.refusal if alike else f"no {noun} of this sweep can run: {which}{job.refusal}")
 
 
-def _show_progress(everything: Sequence[list[str]]) -> Generator[list[str], None, None]:
+def _show_progress(everything: Sequence[list[str]]) -> Generator[list[str]]:
     """Yield the combinations, and show on a terminal how many have been checked: a hundred take several seconds."""
     silent = Console(quiet=True)
     with (

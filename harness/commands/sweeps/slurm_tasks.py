@@ -9,12 +9,11 @@ from collections.abc import Callable, Sequence
 from copy import copy
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 from hydra._internal.callbacks import Callbacks
 from hydra.core.singleton import Singleton
 from omegaconf import DictConfig
-from typing_extensions import override
 
 from harness.calibration.in_use import share_calibration
 from harness.commands.slurm.submitting import TIME_LIMIT

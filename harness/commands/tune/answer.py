@@ -107,7 +107,7 @@ class Measured:
         """Return the geometric mean of a value over the seeds that reached the target."""
         return geometric_mean(self.samples(key))
 
-    def over(self, other: "Measured", key: str = "target/time_s") -> Interval:
+    def over(self, other: Measured, key: str = "target/time_s") -> Interval:
         """Return the ratio of this row's mean to `other`'s. Runs with equal seeds start alike, so they are paired."""
         is_paired = self.summaries.keys() == other.summaries.keys()
         return (ratio if is_paired else unpaired_ratio)(self.samples(key), other.samples(key))
@@ -116,13 +116,13 @@ class Measured:
         """Return a sort key: the fastest row first, and rows in which a seed missed the target last."""
         return -self.held_frac, self.mean().value if self.summaries else math.inf
 
-    def judge_against(self, other: "Measured") -> Verdict | None:
+    def judge_against(self, other: Measured) -> Verdict | None:
         """Return the verdict against another row; None unless both hold the target with equally many seeds."""
         if not self.summaries or self.held_frac != other.held_frac:
             return None
         return judge(self.times, other.times)
 
-    def rate_against(self, other: "Measured") -> str:
+    def rate_against(self, other: Measured) -> str:
         """Return `WON`, `TIED`, `UNDECIDED` or `LOST`. The row that holds the target with more seeds wins.
 
         The exception is a baseline that holds it with fewer seeds but is faster with those: that is undecided.

@@ -70,11 +70,11 @@ class Case:
         except MISTAKES as error:
             raise UserError(sentence(error, overrides)) from error
 
-    def with_workers(self, num_workers: int) -> "Case":
+    def with_workers(self, num_workers: int) -> Case:
         """Return the same case with another number of workers."""
         return replace(self, overrides=(*_drop_keys(self.overrides, WORKERS), f"{WORKERS}={num_workers}"))
 
-    def with_overrides(self, overrides: Sequence[str]) -> "Case":
+    def with_overrides(self, overrides: Sequence[str]) -> Case:
         """Return the same case with further overrides, which replace the earlier ones of their keys."""
         return replace(self, overrides=tuple(replace_overrides(self.overrides, overrides)))
 

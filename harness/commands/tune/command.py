@@ -102,7 +102,7 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
             for line in messages:
                 console.say(line)
             answers = _run_study(rows, given, folder, Progress(console), cluster)
-        except (KeyboardInterrupt, JobLost):
+        except KeyboardInterrupt, JobLost:
             if keeps_files:
                 resume = f"resume={shown(folder)}"
                 command = choose_wording(f"{typed('tune')} {shlex.quote(resume)}", "tune", [resume])

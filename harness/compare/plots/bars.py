@@ -156,7 +156,7 @@ def _draw_bars_of_clock(
     hover = [f"{bar.name}, {kind}: {bar.label}" for bar in drawn]
     pattern = {"shape": "/" if is_hatched else "", "bgcolor": "white", "size": 6, "solidity": 0.7}
     style: dict[str, Any] = {"width": width, "legendgroup": kind, "name": kind}
-    if any(map(is_spread, low, high)):
+    if any(map(is_spread, low, high, strict=True)):
         style["error_x"] = plan_error_bars(lengths, low, high, INK)
     trace = _draw_bars(lengths, places, hover, marker={"color": colours, "pattern": pattern}, **style)
     key = {"marker": {"color": GREY, "pattern": pattern}, "name": kind, "legendgroup": kind, "showlegend": True}

@@ -89,12 +89,12 @@ class Line:
     @property
     def has_error_bars(self) -> bool:
         """Whether a point has an error bar of some length."""
-        return self.bars and any(map(is_spread, self.low, self.high))
+        return self.bars and any(map(is_spread, self.low, self.high, strict=True))
 
     @property
     def has_band(self) -> bool:
         """Whether the line has a band of some area."""
-        return not self.bars and len(self.low) > 1 and any(map(is_spread, self.low, self.high))
+        return not self.bars and len(self.low) > 1 and any(map(is_spread, self.low, self.high, strict=True))
 
 
 def draw_ideal(x: Numbers, y: Numbers) -> Line:

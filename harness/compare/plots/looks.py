@@ -192,7 +192,7 @@ def legend_keys(shown: Sequence[Look], by_workers: bool = False) -> list[Line]:
 
 def list_clock_keys(shown: Sequence[Look]) -> list[Line]:
     """Return an entry of the legend for each clock; nothing if there is only one."""
-    styles = {_name_clock(look): look.style | {"symbol": "circle"} for look in shown}
+    styles: dict[str, dict[str, Any]] = {_name_clock(look): look.style | {"symbol": "circle"} for look in shown}
     if len(styles) < 2:
         return []
     return [Line((), (), name, GREY, **styles[name]) for name in sorted(styles)]

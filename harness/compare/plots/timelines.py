@@ -90,7 +90,7 @@ def _read_slices(cell: Cell) -> list[Slice]:
     path = cell.first_run.directory / FILE
     try:
         events = json.loads(gzip.decompress(path.read_bytes()))["traceEvents"]
-    except (OSError, EOFError, ValueError, KeyError):
+    except OSError, EOFError, ValueError, KeyError:
         return []  # the run was copied without its timeline, or killed while writing it
     slices = []
     for event in events:

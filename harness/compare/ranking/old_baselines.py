@@ -56,7 +56,7 @@ def _reconstruct_baseline(run: Run) -> Run | None:
     """Reconstruct a run's baseline from the run's speedups; None if the run has no baseline."""
     try:
         summary = _reconstruct_summary(run.scale_times(find_median_factor(run.summary)))  # at the run's median timing
-    except (KeyError, ZeroDivisionError):
+    except KeyError, ZeroDivisionError:
         return None
     name = summary["run/name"]  # such as "sim-sgd(batch_size=8)-numa2-w1-s0"
     algorithm = name.partition("-")[2].partition("-")[0].partition("(")[0]  # "sgd" in this example

@@ -122,7 +122,7 @@ class Table:
         return Design([line.cell for line in self.lines])
 
     @cached_property
-    def family(self) -> "Table | None":
+    def family(self) -> Table | None:
         """The rows of all tables that differ from this one only in a setting of the problem or in the target's level.
 
         Only the first of these tables has a family, and stands for all in figures and conclusions over that setting.

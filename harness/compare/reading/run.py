@@ -47,8 +47,8 @@ class Run:
     summary: Mapping[str, Any] = field(repr=False)
     varied: Mapping[str, str] = field(default_factory=dict)
     is_retargeted: bool = False
-    baseline: "Run | None" = field(default=None, repr=False, compare=False)
-    own_baseline: "Run | None" = field(default=None, repr=False, compare=False)
+    baseline: Run | None = field(default=None, repr=False, compare=False)
+    own_baseline: Run | None = field(default=None, repr=False, compare=False)
     time_scale: float = field(default=1.0, kw_only=True)
     roles: Mapping[str, str] = field(default_factory=dict, kw_only=True, repr=False)
     stored: Reference | None = field(default=None, kw_only=True, repr=False, compare=False)
@@ -79,10 +79,10 @@ class Run:
         """Whether the run finished and has the numbers that speedups need, as a comparison with itself shows."""
         try:
             return self.status == "finished" and "speedup/throughput" in compare_at_target(self.summary, self.summary)
-        except (ArithmeticError, LookupError, TypeError):
+        except ArithmeticError, LookupError, TypeError:
             return False
 
-    def scale_times(self, time_scale: float, prefix: str = "") -> "Run":
+    def scale_times(self, time_scale: float, prefix: str = "") -> Run:
         """Return the run with its times at this `time_scale`. In the summary, only keys with `prefix` are scaled."""
         if math.isclose(time_scale, self.time_scale):
             return self
@@ -90,7 +90,7 @@ class Run:
         summary = {**self.summary, **scale_times(entries, time_scale / self.time_scale)}
         return replace(self, summary=summary, time_scale=time_scale)
 
-    def changed(self, **changes: Any) -> "Run":
+    def changed(self, **changes: Any) -> Run:
         """Return a copy of the run with some fields replaced, keeping the history rows that were already read."""
         copy = replace(self, **changes)
         cached_names = ["rows", "evaluations"] if "manifest" in changes else ["rows", "evaluations", "settings"]

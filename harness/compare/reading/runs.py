@@ -11,6 +11,7 @@ import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
 from harness.compare.reading.naming import distinguished
 from harness.compare.reading.roles import assign_roles
@@ -86,7 +87,7 @@ def read_run(directory: Path) -> Run | Skipped:
 
 def normalize_run(run: Run) -> Run:
     """Return a run whose manifest has today's format, and has the target that `baseline=tuned` has taken, if any."""
-    manifest = normalize_manifest(run.manifest) | {"versions": find_versions(run.manifest)}
+    manifest: dict[str, Any] = normalize_manifest(run.manifest) | {"versions": find_versions(run.manifest)}
     config = manifest["config"]
     if run.target.level is not None and "target" in config and read_target(config).level is None:
         manifest["config"] = config | {"target": config["target"] | {"value": run.target.level}}

@@ -64,7 +64,7 @@ class Pair:
     step: int
 
     @classmethod
-    def of(cls, runs: Sequence[Run]) -> "Pair":
+    def of(cls, runs: Sequence[Run]) -> Pair:
         """Read the timelines of two runs.
 
         Raises:

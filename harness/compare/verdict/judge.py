@@ -79,7 +79,7 @@ class Verdict:
         """Whether the runs show that the first method is faster."""
         return self.outcome == WON
 
-    def reverse(self) -> "Verdict":
+    def reverse(self) -> Verdict:
         """Return the same verdict from the side of the second method."""
         high = 1 / self.lead.low if self.lead.low else math.inf
         lead = Interval(1 / self.lead.value, 1 / self.lead.high, high, self.lead.size)

@@ -183,5 +183,5 @@ def read_hydra_command(run: Run) -> tuple[list[str], Path]:
         arguments += [word for word in hydra["overrides"]["hydra"] if _parse_key(word) == "hydra.searchpath"]
         arguments += hydra["overrides"]["task"] + select_slurm_overrides(hydra["overrides"]["hydra"])
         return arguments, Path(hydra["runtime"]["cwd"])
-    except (OSError, LookupError, TypeError, ValueError, yaml.YAMLError):
+    except OSError, LookupError, TypeError, ValueError, yaml.YAMLError:
         return [], Path()

@@ -13,10 +13,9 @@ import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from math import prod
 from pathlib import Path
-from typing import IO, Any, NamedTuple, Self
+from typing import IO, Any, NamedTuple, Self, override
 
 import torch
-from typing_extensions import override
 
 from harness.core.checkpoints.files import placed_on, read_json, readable
 from harness.state.pieces import Piece

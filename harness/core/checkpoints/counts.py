@@ -49,12 +49,12 @@ class Counts:
         return cls(totals, [0] * rank + [batches], pairs)  # the zeros put `batches` at this rank's index
 
     @classmethod
-    def read(cls, folder: Path) -> "Counts | None":
+    def read(cls, folder: Path) -> Counts | None:
         """Return the sum of the counts in a checkpoint's folder; None if it has none, as in earlier versions."""
         try:
             rank_counts = [cls(**json.loads(path.read_text("utf-8"))) for path in sorted(folder.glob("counts*.json"))]
             return sum(rank_counts, cls()) if (folder / "counts0.json").exists() else None
-        except (OSError, TypeError, ValueError):
+        except OSError, TypeError, ValueError:
             return None
 
     def write(self, folder: Path, rank: int) -> None:
@@ -67,7 +67,7 @@ class Counts:
         with writable(path), durable(path) as file:
             file.write(json.dumps(vars(self)).encode())
 
-    def __add__(self, other: "Counts") -> "Counts":
+    def __add__(self, other: Counts) -> Counts:
         totals = {**self.totals, **other.totals}
         for key in self.totals.keys() & other.totals.keys():
             combine = max if key.endswith("_max") else _add_counts
@@ -78,7 +78,7 @@ class Counts:
             measures[key] = count_pairs(tallies)  # merges them, and adds the counts of equal values
         return Counts(totals, _add_counts(self.batches, other.batches), measures, self.curves + other.curves)
 
-    def in_another_layout(self) -> "Counts":
+    def in_another_layout(self) -> Counts:
         """Return the counts that stay valid if the run resumes with another layout of its ranks."""
         measures = {key: pairs for key, pairs in self.measures.items() if not key.startswith(ONCE)}
         return Counts(self.totals, batches=[], measures=measures, curves=self.curves)

@@ -40,7 +40,7 @@ class Monitor:
         return False
 
     @staticmethod
-    def of(progress: Callable[[int], None]) -> "Monitor":
+    def of(progress: Callable[[int], None]) -> Monitor:
         """Return `progress` if it is a monitor, or else wrap the plain callback in one."""
         return progress if isinstance(progress, Monitor) else Monitor(progress)
 

@@ -4,7 +4,7 @@ It is an all-to-all in which each rank has one non-empty split. A simulated grou
 the simulator can time and replay the collective without simulating all ranks.
 """
 
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import torch
 import torch.distributed as dist
@@ -36,4 +36,4 @@ def permute(tensor: torch.Tensor, targets: tuple[int, ...], group: dist.ProcessG
     receive_sizes = [len(tensor) if target == rank else 0 for target in targets]
     send_sizes = [len(tensor) if other == targets[rank] else 0 for other in range(len(targets))]
     work = dist.all_to_all_single(received, tensor, receive_sizes, send_sizes, group, async_op=True)
-    return Arrival(received, tensor, work)
+    return Arrival(received, tensor, cast(dist.Work, work))

@@ -48,9 +48,7 @@ class TensorFile:
     dtype: torch.dtype
 
     @classmethod
-    def write(
-        cls, chunks: Iterable[Any], shape: Sequence[int], dtype: torch.dtype, folder: Path | None
-    ) -> "TensorFile":
+    def write(cls, chunks: Iterable[Any], shape: Sequence[int], dtype: torch.dtype, folder: Path | None) -> TensorFile:
         """Write chunks of bytes to a new file in a folder, or in the system's temporary one.
 
         Raises:
@@ -70,7 +68,7 @@ class TensorFile:
         return cls(path, tuple(shape), dtype)
 
     @classmethod
-    def of(cls, tensor: torch.Tensor, folder: Path | None) -> "TensorFile":
+    def of(cls, tensor: torch.Tensor, folder: Path | None) -> TensorFile:
         """Write a CPU tensor to a new file; see `write`."""
         return cls.write([bytes_of(tensor)], tensor.shape, tensor.dtype, folder)
 

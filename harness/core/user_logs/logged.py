@@ -12,9 +12,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import asdict, dataclass, field
 from functools import cache
 from pathlib import Path
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from harness.environment.wandb_calls.receivers import SUMMARY, Receiver, flatten_values, is_nested, print_note
 from harness.environment.wandb_calls.routing import get_receiver, send_calls_to
@@ -50,7 +48,7 @@ def read_logged(folder: Path | None, samples: object) -> Logged:
     """Return what was logged in a run's folder at the evaluation after this number of samples, which may be nothing."""
     try:
         logged = Logged(**json.loads((folder / FOLDER / f"{samples}.json").read_bytes())) if folder else Logged()
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return Logged()
     for key, value in list(logged.values.items()):
         if is_nested(value) and flatten_values({key: value}).keys() <= logged.values.keys():

@@ -13,11 +13,10 @@ from collections.abc import Mapping, Sequence
 from functools import cache
 from multiprocessing.util import Finalize
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 import numpy as np
 import wandb
-from typing_extensions import override
 from wandb.plot.custom_chart import CustomChart
 from wandb.sdk.data_types._private import MEDIA_TMP
 from wandb.sdk.data_types.base_types.media import Media

@@ -297,7 +297,7 @@ class Worker:
             value = value.tolist()
         try:
             array = np.asarray(value)
-        except (ValueError, TypeError, RuntimeError):
+        except ValueError, TypeError, RuntimeError:
             return None
         return array.ravel().tolist() if array.dtype.kind in "biuf" else None  # bool, int, unsigned or float
 

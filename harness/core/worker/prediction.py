@@ -5,9 +5,9 @@ snapshots or curves. The ordinary parts do not know that these exist.
 """
 
 import time
+from typing import override
 
 import torch
-from typing_extensions import override
 
 from harness.core.contract.observation import Observation
 from harness.core.contract.place import Place

@@ -1,9 +1,7 @@
 """Records what a user's code passes to `wandb` while a rank trains: in its algorithm, loss, model or optimizer."""
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
-
-from typing_extensions import override
+from typing import TYPE_CHECKING, Any, override
 
 from harness.core.measuring.measures import USERS_SUMMARY, Conclusion
 from harness.environment.wandb_calls.receivers import SUMMARY, Receiver

@@ -12,9 +12,7 @@ import os
 import sys
 from collections.abc import Mapping
 from functools import cache
-from typing import Any, ClassVar
-
-from typing_extensions import override
+from typing import Any, ClassVar, override
 
 SUMMARY = "summary/"  # prefixes the keys of `wandb.summary`, so that they replace no result and no curve
 PLACES = "in a metric, and in all that an algorithm's `train` calls, such as a loss or a model"

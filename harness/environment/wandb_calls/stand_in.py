@@ -3,9 +3,7 @@
 import sys
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from functools import partial
-from typing import Any, Self
-
-from typing_extensions import override
+from typing import Any, Self, override
 
 from harness.environment.wandb_calls.receivers import PLACES, Receiver, flatten_values
 from harness.errors import UserError

@@ -149,7 +149,7 @@ class DryRuns:
                 self.takes_rows = False
         try:
             return self._forward(batch.indices, batch, in_model)
-        except (RuntimeError, ValueError, IndexError):  # constant noise may have selected nothing
+        except RuntimeError, ValueError, IndexError:  # constant noise may have selected nothing
             if self._noise is None:
                 raise
             self._noise = None

@@ -121,7 +121,7 @@ class Reductions(TorchFunctionMode):
         self._counted_none = False  # whether a sum of integers has been 0 since the last division
 
     @contextmanager
-    def watching(self) -> Iterator["Reductions"]:
+    def watching(self) -> Iterator[Reductions]:
         """Watch the calling thread. Compiled code runs eagerly meanwhile, since its calls would not be seen."""
         self._start()
         try:

@@ -3,11 +3,11 @@
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import override
 
 import torch
 from torch import nn
 from torch.nn.functional import pad, relu
-from typing_extensions import override
 
 from harness.errors import require
 from harness.problems.built_in.images import ImageClassification

@@ -2,12 +2,11 @@
 
 from abc import abstractmethod
 from dataclasses import dataclass
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, override
 
 import torch
 from torch import nn
 from torch.nn.functional import cross_entropy
-from typing_extensions import override
 
 from harness.errors import require
 from harness.problems.built_in.convolutional import Head

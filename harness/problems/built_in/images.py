@@ -5,12 +5,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import ClassVar
+from typing import ClassVar, override
 
 import torch
 from torch import nn
 from torch.nn.functional import cross_entropy
-from typing_extensions import override
 
 from harness.data_files import datasets, image_files
 from harness.data_files.image_files import Images

@@ -8,11 +8,10 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, override
 
 import torch
 from torch import nn
-from typing_extensions import override
 
 from harness.errors import require
 from harness.kernels.minibatch import DENSE_PASS

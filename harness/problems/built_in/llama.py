@@ -2,11 +2,10 @@
 
 from collections.abc import Mapping
 from dataclasses import KW_ONLY, dataclass
-from typing import ClassVar
+from typing import ClassVar, override
 
 import torch
 from torch import nn
-from typing_extensions import override
 
 from harness.problems.evaluation.classes import AT_ONCE, evenly, measure
 from harness.problems.tokens.next_token import LanguageModel

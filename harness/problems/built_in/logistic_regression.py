@@ -5,10 +5,10 @@ instead.
 """
 
 from dataclasses import dataclass
+from typing import override
 
 import torch
 from torch.nn.functional import logsigmoid, softplus
-from typing_extensions import override
 
 from harness.kernels.sparse_linear import LOGISTIC
 from harness.problems.built_in.sparse_linear import SparseLinear

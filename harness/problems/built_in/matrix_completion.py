@@ -13,13 +13,12 @@ from dataclasses import dataclass, fields
 from functools import cached_property
 from pathlib import Path
 from statistics import fmean
-from typing import ClassVar
+from typing import ClassVar, override
 
 import numpy as np
 import torch
 from torch import nn
 from torch.nn.functional import embedding
-from typing_extensions import override
 
 from harness.data_files import datasets, ratings
 from harness.data_files.kept import Arrays

@@ -6,12 +6,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import pairwise
-from typing import ClassVar
+from typing import ClassVar, override
 
 import torch
 from torch import nn
 from torch.nn.functional import cross_entropy
-from typing_extensions import override
 
 from harness.data_files.image_files import digits
 from harness.problems.evaluation.classes import AT_ONCE, MeanProbability, measure

@@ -8,13 +8,12 @@ test set keeps its true labels.
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import ClassVar
+from typing import ClassVar, override
 
 import numpy as np
 import torch
 from torch import nn
 from torch.nn.functional import cross_entropy
-from typing_extensions import override
 
 from harness.data_files.kept import Arrays
 from harness.errors import require

@@ -6,11 +6,10 @@ gradients become ready at an even pace. Optimizers, compression and messages wor
 
 import math
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import Any, ClassVar, override
 
 import torch
 from torch import nn
-from typing_extensions import override
 
 from harness.errors import UserError, require
 from harness.problems.base import Problem

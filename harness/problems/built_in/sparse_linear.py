@@ -7,12 +7,11 @@ from functools import cached_property, partial
 from math import sqrt
 from pathlib import Path
 from statistics import fmean
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, override
 
 import torch
 from torch import nn
 from torch.nn.functional import embedding_bag
-from typing_extensions import override
 
 from harness.data_files import datasets, libsvm
 from harness.data_files.kept import Arrays

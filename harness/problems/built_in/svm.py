@@ -4,9 +4,9 @@ The sparse SVM of Hogwild! (Niu, Recht, Re, Wright, NIPS 2011, equation 3).
 """
 
 from dataclasses import dataclass
+from typing import override
 
 import torch
-from typing_extensions import override
 
 from harness.kernels.sparse_linear import HINGE, SQUARED_HINGE
 from harness.problems.built_in.sparse_linear import SparseLinear

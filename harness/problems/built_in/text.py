@@ -8,12 +8,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import ClassVar
+from typing import ClassVar, override
 
 import numpy as np
 import torch
 from torch import nn
-from typing_extensions import override
 
 from harness.data_files import characters, datasets
 from harness.data_files.text import pieces

@@ -14,13 +14,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, override
 
 import numpy as np
 import torch
 from torch import nn
 from torch.nn.functional import embedding, one_hot, softplus
-from typing_extensions import override
 
 from harness.data_files import datasets
 from harness.data_files.kept import Arrays

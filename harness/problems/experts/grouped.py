@@ -6,13 +6,12 @@ the backward pass does not need the experts' outputs. With fake tensors, all exp
 
 from functools import partial
 from math import prod
-from typing import Any
+from typing import Any, override
 
 import torch
 from torch import nn
 from torch.nn.functional import grouped_mm
 from torch.utils.checkpoint import checkpoint
-from typing_extensions import override
 
 from harness.environment.torch_private import FakeTensor
 from harness.problems.experts.modules import are_experts

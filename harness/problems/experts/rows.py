@@ -1,9 +1,8 @@
 """Copies tokens into rows sorted by destination, and sums the rows per token. Each is the other's backward pass."""
 
-from typing import Any
+from typing import Any, override
 
 import torch
-from typing_extensions import override
 
 
 def sorted_choices(destinations: torch.Tensor, num_destinations: int) -> tuple[torch.Tensor, torch.Tensor]:

@@ -69,7 +69,7 @@ class FakeTensors(DispatchMode, FakeTensorMode):
     def enter_stack(self, stack: list) -> None:
         self._of_thread.__dict__["stack"] = stack
 
-    def __deepcopy__(self, memo: dict) -> "FakeTensors":
+    def __deepcopy__(self, memo: dict) -> FakeTensors:
         """Return the mode itself, so that copies of its tensors belong to the same mode."""
         return self
 

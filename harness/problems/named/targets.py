@@ -93,6 +93,6 @@ def _is_complete(function: Callable, node: dict[str, Any]) -> bool:
     try:
         signature = inspect.signature(function)
         signature.bind(*node.get("_args_", ()), **{key: node[key] for key in node if not key.startswith("_")})
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     return all(parameter.kind != parameter.VAR_POSITIONAL for parameter in signature.parameters.values())  # no `*args`

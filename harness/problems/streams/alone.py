@@ -6,12 +6,11 @@ import sys
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, override
 
 import torch
 import torch.distributed as dist
 from torch.utils.data import get_worker_info
-from typing_extensions import override
 
 from harness.environment.patching import patch
 from harness.environment.torch_private import _disable_current_modes
@@ -24,7 +23,7 @@ class OneRank(dist.ProcessGroup):
     """A process group with one rank present, which cannot communicate. It records whether rank and size were read."""
 
     def __init__(self, rank: int = 0, size: int = 1) -> None:
-        super().__init__(rank, size)  # type: ignore[call-arg]
+        super().__init__(rank, size)
         self._rank = rank
         self._size = size
         self.variables = {"RANK": str(rank), "WORLD_SIZE": str(size)}  # the environment that torchrun would set

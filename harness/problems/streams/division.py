@@ -38,8 +38,10 @@ class _DryRun(NamedTuple):
     has_state: bool  # whether it can save its position
     draws: bool  # whether it has drawn from the global generators after its first sample
 
-    def matches(self, other: "_DryRun") -> bool:
-        return len(self.first) == len(other.first) and all(map(Fingerprint.matches, self.first, other.first))
+    def matches(self, other: _DryRun) -> bool:
+        return len(self.first) == len(other.first) and all(
+            map(Fingerprint.matches, self.first, other.first, strict=True)
+        )
 
 
 def find_division(source: Source, is_repeatable: bool, workers: int, shares: int, loaders: int) -> Division:
@@ -148,7 +150,7 @@ def _watch_environment() -> Iterator[set[str]]:
     names = set()
     original = type(os.environ).__getitem__
 
-    def get_variable(environment: "os._Environ[str]", name: str) -> str:
+    def get_variable(environment: os._Environ[str], name: str) -> str:
         names.add(name)
         return original(environment, name)
 

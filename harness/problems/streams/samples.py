@@ -35,7 +35,7 @@ class Fingerprint:
     num_bytes: int
 
     @classmethod
-    def of(cls, sample: Any) -> "Fingerprint":
+    def of(cls, sample: Any) -> Fingerprint:
         """Return the fingerprint of a sample."""
         digest = hashlib.sha256()
         floats = []
@@ -49,7 +49,7 @@ class Fingerprint:
             num_bytes += values.nbytes
         return cls(digest.digest(), floats, num_bytes)
 
-    def matches(self, other: "Fingerprint") -> bool:
+    def matches(self, other: Fingerprint) -> bool:
         """Return whether two samples are equal but for rounding."""
         is_alike = self.digest == other.digest
         return is_alike and np.allclose(self.floats, other.floats, rtol=_ROUNDING, atol=_ROUNDING / 100, equal_nan=True)

@@ -12,12 +12,11 @@ a fourth (Wijmans et al., arXiv:2411.09009, who do it in tiles inside one kernel
 # N: tokens, V: this rank's part of the vocabulary, W: width
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 import torch
 from torch import Tensor
 from torch.nn.functional import linear, nll_loss
-from typing_extensions import override
 
 from harness.problems.layered import FeatureSplit
 from harness.problems.structure.decoders import Rescaling

@@ -4,12 +4,11 @@ from abc import abstractmethod
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from dataclasses import KW_ONLY, dataclass
-from typing import Annotated, Any, Self
+from typing import Annotated, Any, Self, override
 
 import torch
 from torch import nn
 from torch.nn.functional import cross_entropy
-from typing_extensions import override
 
 from harness.errors import require
 from harness.problems.evaluation.classes import logits_of

@@ -21,9 +21,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from datetime import datetime
-from typing import Any, ClassVar
-
-from typing_extensions import override
+from typing import Any, ClassVar, override
 
 from harness.errors import require
 from harness.records.manifest import RunInfo
@@ -131,11 +129,11 @@ class WandB(Tracking):
         """Return the run's id on W&B, given its id in Twinclock."""
         return self.id or own
 
-    def direct_upload(self) -> "WandB":
+    def direct_upload(self) -> WandB:
         """Return the settings for an upload. W&B's variables, or else its files, replace a default team or project."""
         return self._replace_defaults(os.environ.get("WANDB_ENTITY"), os.environ.get("WANDB_PROJECT"))._follow_init()
 
-    def _follow_init(self) -> "WandB":
+    def _follow_init(self) -> WandB:
         """Return these settings with the names that `wandb init` has saved. As in W&B, a variable overrules them."""
         try:
             from harness.records.tracking.wandb_runs import read_saved_settings  # noqa: PLC0415 - imports wandb
@@ -146,18 +144,18 @@ class WandB(Tracking):
         project = None if os.environ.get("WANDB_PROJECT") else saved.get("project")
         return self._replace_defaults(entity, project)
 
-    def _replace_defaults(self, entity: str | None, project: str | None) -> "WandB":
+    def _replace_defaults(self, entity: str | None, project: str | None) -> WandB:
         """Return these settings with this entity and this project, except where the user has chosen one."""
         if not project or self.is_project_typed or self.project != DEFAULT_PROJECT:
             project = self.project
         return replace(self, entity=self.entity or entity or None, project=project)
 
-    def _direct_run(self) -> "WandB":
+    def _direct_run(self) -> WandB:
         """Return the settings with which a run is tracked. An offline run gets its destination when it is uploaded."""
         return self._follow_init() if self.mode == "online" else self
 
     @classmethod
-    def of_run(cls, config: Mapping[str, Any]) -> "WandB":
+    def of_run(cls, config: Mapping[str, Any]) -> WandB:
         """Return the W&B project of a run with this configuration, or the default if it was not tracked there.
 
         The current WANDB_MODE and WANDB_DIR apply, whatever mode and directory the run had.
@@ -169,7 +167,7 @@ class WandB(Tracking):
         return cls(**settings, mode=os.environ.get("WANDB_MODE", "offline"))
 
     @classmethod
-    def read_recorded(cls, config: Mapping[str, Any]) -> "WandB | None":
+    def read_recorded(cls, config: Mapping[str, Any]) -> WandB | None:
         """Return the settings with which a run with this configuration was tracked; None if it is not on W&B."""
         tracking = config.get("tracking", {})
         if not {"project", "entity", "mode", "directory"} <= tracking.keys() or tracking["mode"] == "disabled":

@@ -49,7 +49,7 @@ class _Shares:
     work: float  # all the remaining time
 
     @classmethod
-    def of(cls, run: Summary) -> "_Shares":
+    def of(cls, run: Summary) -> _Shares:
         """Return the fractions that a run has measured."""
         comm, idle, data = (run.get(f"perf/{name}_frac", 0.0) for name in ("comm", "idle", "data"))
         return cls(comm, idle, data, work=1 - comm - idle - data)

@@ -100,7 +100,7 @@ class KeptBaselines:
         self._content["runs"][role] = replace(reference, setup=None)
         self._write_file()
 
-    def emptied(self) -> "KeptBaselines":
+    def emptied(self) -> KeptBaselines:
         """Forget all baselines, and return this object."""
         self._content |= {"begun": {}, "runs": {}}
         return self

@@ -7,11 +7,10 @@ statistical efficiency stays. A user's algorithm repeats its whole budget.
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 import numpy as np
 import torch
-from typing_extensions import override
 
 from harness.core.contract.monitor import Monitor
 from harness.core.contract.observation import Observation
@@ -60,7 +59,7 @@ class Span:
     exchange_s: float = 0.0
 
     @classmethod
-    def of(cls, setup: Setup, summary: Summary, over: str) -> "Span":
+    def of(cls, setup: Setup, summary: Summary, over: str) -> Span:
         """Return the span of a recorded run. `over` is "target" or "run", like `speedup/throughput_over`."""
         run_s = summary["time/run_s"]
         if over == "run":

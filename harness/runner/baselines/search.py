@@ -322,7 +322,7 @@ def _read_if_intact(record: Record, target: Target) -> Reference | None:
         reference = replace(Reference.from_record(record), is_reused=True)
         summary = retarget(reference.summary, reference.rows, target)
         compare(summary, summary)  # this fails if a value that comparisons need is missing or damaged
-    except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
+    except ArithmeticError, AttributeError, LookupError, TypeError, ValueError:
         return None
     return reference
 

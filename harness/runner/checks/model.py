@@ -146,7 +146,7 @@ def _try_optimizer(field: str, optimizer: Optimizer, shapes: Mapping[str, torch.
     def takes(name: str) -> bool:
         try:
             optimizer.bind({name: parameters[name]}, 1e-3)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return False
         return True
 

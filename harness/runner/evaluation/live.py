@@ -15,9 +15,9 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from dataclasses import replace
+from typing import override
 
 import torch
-from typing_extensions import override
 
 from hardware.real.control.signals import deferred
 from harness.core.checkpoints.attempt import Attempt
@@ -342,7 +342,7 @@ class Live(Monitor):
                     self._evaluate_next()
                     update(done + 1)
                 self.probes.evaluate()
-            except (KeyboardInterrupt, Cancelled):
+            except KeyboardInterrupt, Cancelled:
                 return KeyboardInterrupt("while the observed models were evaluated")
             except Exception as error:
                 return error if isinstance(error, TwinclockError) else Unexpected.of(error)

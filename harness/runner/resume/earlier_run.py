@@ -7,10 +7,9 @@ from contextlib import suppress
 from dataclasses import dataclass, is_dataclass
 from itertools import islice
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, override
 
 from omegaconf import DictConfig
-from typing_extensions import override
 
 from hardware.real.world.world import SRUN, SUBMITIT, find_world
 from harness.core.checkpoints.folder import CheckpointFolder

@@ -89,7 +89,7 @@ def _read_holder(directory: Path) -> _Holder | None:
         with (directory / FILE).open(encoding="utf-8") as file:  # NFS refreshes a file's times on open
             host, pid = file.read().split()
             return _Holder(host, int(pid), os.fstat(file.fileno()).st_mtime)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -60,7 +60,7 @@ def time_steps(setups: Sequence[Setup], update: Callable[[int], None]) -> list[O
     """
     timers = list(map(make_timer, setups))
     prices = list(map(_price_step, timers))
-    keys = list(map(_identify_step, setups, prices))
+    keys = list(map(_identify_step, setups, prices, strict=True))
     history = read_step_times()
     verdict = _measure_until_settled(timers, [history.get(key, []) for key in keys], update)
     steps = []

@@ -18,7 +18,7 @@ class OpenFile:
 
     def read_(self, offset: int, part: torch.Tensor, first: int) -> None:
         """Fill `part` with a storage's bytes from index `first` on. The storage begins at `offset` in the file."""
-        unfilled, position = memoryview(part.numpy()), offset + first  # type: ignore[arg-type]
+        unfilled, position = memoryview(part.numpy()), offset + first
         while unfilled:
             if not (count := os.preadv(self._descriptor, [unfilled], position)):
                 raise OSError(f"{self._path} has become shorter while weights were read from it")

@@ -31,9 +31,9 @@ class Memory:
     nbytes: int
     depth: int = 0
     is_of_file: bool = False
-    writes: list["Fill | Call"] = field(default_factory=list)
+    writes: list[Fill | Call] = field(default_factory=list)
 
-    def whole(self) -> "View":
+    def whole(self) -> View:
         """Return a view of all bytes of the storage after its writes so far."""
         return View(self, len(self.writes), torch.uint8, (self.nbytes,), (1,), 0)
 
@@ -49,7 +49,7 @@ class Memory:
             del recent[key]
         return whole[span.start : span.stop]
 
-    def _list_needed_writes(self, version: int, span: range) -> list["Fill | Call"]:
+    def _list_needed_writes(self, version: int, span: range) -> list[Fill | Call]:
         """Return the writes that touch a range of bytes, beginning with the last write that overwrites all of it."""
         needed = []
         for write in reversed(self.writes[:version]):
@@ -73,7 +73,7 @@ class View:
     offset: int
 
     @classmethod
-    def of(cls, tensor: torch.Tensor, memory: Memory) -> "View":
+    def of(cls, tensor: torch.Tensor, memory: Memory) -> View:
         """Return the view that describes a tensor after its memory's writes so far."""
         place = tuple(tensor.shape), tensor.stride(), int(tensor.storage_offset())
         return cls(memory, len(memory.writes), tensor.dtype, *place)
@@ -85,7 +85,7 @@ class View:
         size = self.dtype.itemsize
         return range(self.offset * size, (self.offset + (reach if all(self.shape) else 0)) * size)
 
-    def box(self, offsets: Sequence[int], shape: Sequence[int]) -> "View":
+    def box(self, offsets: Sequence[int], shape: Sequence[int]) -> View:
         """Return the sub-view of this shape that starts at these offsets."""
         first = self.offset + sum(at * step for at, step in zip(offsets, self.stride, strict=True))
         return replace(self, shape=tuple(shape), offset=first)

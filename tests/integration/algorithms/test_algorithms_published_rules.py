@@ -47,7 +47,7 @@ def by_rule(rule, problem):
     samples, policy = WORKERS * STEPS * BATCH, Partitioned("index")
     order = policy.sequence(policy.share(problem.num_samples, samples, 0, (0,) * WORKERS), samples, seed=0)
     models = [problem.build_model(torch.device("cpu"), 0) for _ in range(WORKERS)]
-    rule(models, lambda step: map(problem.loss, models, order.view(STEPS, WORKERS, BATCH)[step]), STEPS)
+    rule(models, lambda step: map(problem.loss, models, order.view(STEPS, WORKERS, BATCH)[step], strict=True), STEPS)
     return torch.nn.utils.parameters_to_vector(models[0].parameters()).detach()
 
 

@@ -103,16 +103,16 @@ class Stream:
         """Return a signal that happens when all work so far has ended."""
         return self.streams.by_id[self.stream_id].mark()
 
-    def wait_event(self, event: "Event") -> None:
+    def wait_event(self, event: Event) -> None:
         """Let later work wait for an event, if it was recorded."""
         if event.signal is not None:
             self.streams.by_id[self.stream_id].put(event.signal)
 
-    def wait_stream(self, stream: "Stream") -> None:
+    def wait_stream(self, stream: Stream) -> None:
         """Let later work wait for all work that another stream has been given."""
         self.streams.by_id[self.stream_id].put(stream.mark())
 
-    def record_event(self, event: "Event | None" = None) -> "Event":
+    def record_event(self, event: Event | None = None) -> Event:
         """Record an event behind all work of this stream."""
         event = Event() if event is None else event
         event.record(self)
@@ -164,7 +164,7 @@ class Event:
         if self.signal is not None:
             Stream.streams.device.block(self.signal)
 
-    def elapsed_time(self, end_event: "Event") -> float:
+    def elapsed_time(self, end_event: Event) -> float:
         """Return the milliseconds between two events; the errors are those of c10/cuda/CUDAEvent.h."""
         if not (self._has_timing and end_event._has_timing):
             raise ValueError("Both events must be created with argument 'enable_timing=True'.")

@@ -88,7 +88,7 @@ class SkipsLargeOperators(DispatchMode):
             result = func(*args, **kwargs)
         except torch.OutOfMemoryError:
             raise
-        except (IndexError, RuntimeError):
+        except IndexError, RuntimeError:
             self._reads.note(f"placeholders in {func.overloadpacket.__name__}, which failed")
             raise
         writes, _ = effects(func)  # the positions and names of the arguments that it writes

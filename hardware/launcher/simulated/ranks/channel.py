@@ -79,7 +79,7 @@ class RankChannel:
 
     def post(
         self, sends: bool, rank: int, peer: int | None, tag: int, tensor: torch.Tensor, route: Route, joins: bool
-    ) -> "RankPost":
+    ) -> RankPost:
         """Post one side of a message."""
         # A receiver's tensor is copied into the arena too, since a shorter message must leave the rest of it unchanged.
         parcel = Parcel(self._arena, given=[tensor], got=[] if sends else [tensor], shown=[])

@@ -4,10 +4,10 @@ import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
+from typing import override
 
 import torch
 import torch.distributed as dist
-from typing_extensions import override
 
 from hardware.launcher.simulated.ranks.engine import KnownSignal, RankEngine, RankPart, in_main_thread
 from hardware.simulated.costs.gpu_meter import end_kernel
@@ -84,7 +84,7 @@ class RankHost(Processor[RankPart]):
 class RankStream(StreamCalls):
     """A stand-in for the launcher's stream with this number. `end_kernel` first charges any unfinished fused kernel."""
 
-    def __init__(self, device: "RankAccelerator", number: int) -> None:
+    def __init__(self, device: RankAccelerator, number: int) -> None:
         self.device = device
         self.number = number
         self.stream_id, self.device_index, self.device_type = number, 0, 1  # FSDP2 of torch 2.15 reads them; 1 is CUDA

@@ -24,7 +24,7 @@ class KnownSignal(Signal):
 
     __slots__ = ("_engine", "number")
 
-    def __init__(self, engine: "RankEngine", number: int) -> None:
+    def __init__(self, engine: RankEngine, number: int) -> None:
         super().__init__()
         self._engine = engine
         self.number = number

@@ -116,7 +116,7 @@ class Proxy:
             self._views.close()
             self._process.show_output(last=True)
 
-    def keep_only_totals(self, proxies: Sequence["Proxy"]) -> None:
+    def keep_only_totals(self, proxies: Sequence[Proxy]) -> None:
         """Let the account keep only totals of old intervals, between the first and the last step of these ranks."""
         self._packer = Packer(self._device, self._engine, partial(_find_measured_span_s, proxies))
         self._device.on_exchange = self._packer.watch_exchange

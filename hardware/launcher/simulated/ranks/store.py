@@ -39,11 +39,11 @@ class RankStore(dist.Store):
         self.set_timeout(timeout)
         _kept.append(self)
 
-    def view(self, timeout: timedelta = TIMEOUT, space: str | None = None) -> "RankStore":
+    def view(self, timeout: timedelta = TIMEOUT, space: str | None = None) -> RankStore:
         """Return another handle on the same keys, or on those of the namespace `space`."""
         return RankStore(self._engine, timeout, self._space if space is None else space)
 
-    def clone(self) -> "RankStore":
+    def clone(self) -> RankStore:
         """Return another handle on the same keys."""
         other = dist.Store.__new__(type(self))
         RankStore.__init__(other, self._engine, self.timeout)

@@ -47,7 +47,7 @@ class Child:
     lent: Mapping[str, str | None] = field(default_factory=dict)
 
     @staticmethod
-    def pickled(process: BaseProcess, variables: Mapping[str, str | None]) -> "Child":
+    def pickled(process: BaseProcess, variables: Mapping[str, str | None]) -> Child:
         """Pack a process as the start method `spawn` does."""
         data = io.BytesIO()
         preparation = spawn.get_preparation_data(process.name)
@@ -61,7 +61,7 @@ class Child:
         return Child(partial(_unpickle_process, data.getvalue()), variables, is_forked=False)
 
     @staticmethod
-    def forked(process: BaseProcess, variables: Mapping[str, str | None]) -> "Child":
+    def forked(process: BaseProcess, variables: Mapping[str, str | None]) -> Child:
         """Keep a process for the start method `fork`, which passes the state of random generators on."""
         process_copy = copy.copy(process)
         torch_rng_state = torch.get_rng_state()

@@ -28,8 +28,8 @@ class Spawn:
 
     def __init__(
         self,
-        submit: Callable[["Spawn"], int],
-        ended: Callable[["Spawn", Ending], None],
+        submit: Callable[[Spawn], int],
+        ended: Callable[[Spawn, Ending], None],
         may_group: bool = True,
         is_awaited: bool = False,
     ) -> None:
@@ -73,7 +73,7 @@ class Spawn:
     def _receive(self) -> None:
         try:
             message = self.connection.recv()
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             failure = "failed", "the launcher of the spawned ranks has ended before them", "", 0
             message = Ending([1] * (self.first + len(self.children)), 0, failure, 0.0)
         if isinstance(message, Ending):

@@ -85,6 +85,6 @@ def native() -> Native | None:
         if "error:" in error.reason:  # it would fail in every process, and takes seconds to do so
             with suppress(OSError):
                 refusal.write_text(f"{error.compiler}: {error.reason}\n")
-    except (NoCompiler, OSError):
+    except NoCompiler, OSError:
         pass
     return None

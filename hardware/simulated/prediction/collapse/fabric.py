@@ -2,11 +2,10 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NoReturn
+from typing import NoReturn, override
 
 import numpy as np
 import torch
-from typing_extensions import override
 
 from hardware.simulated.communication.channel import ROOTED, Channel, Collective
 from hardware.simulated.communication.exchange import Carry, Exchange, Part, Post, Route

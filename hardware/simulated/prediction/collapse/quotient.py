@@ -117,7 +117,7 @@ class _Transfers:
     efficiency: float
 
     @staticmethod
-    def of(step: Step, plan: Plan, siblings: np.ndarray, symmetry: Symmetry, wires: Wires) -> "_Transfers | None":
+    def of(step: Step, plan: Plan, siblings: np.ndarray, symmetry: Symmetry, wires: Wires) -> _Transfers | None:
         """Return the transfers of all sibling groups; None if a translation maps a transfer to one that is missing."""
         sources = siblings[:, step.sources].ravel()
         destinations = siblings[:, step.destinations].ravel()
@@ -153,7 +153,7 @@ class _Transfers:
         used = by_hop[by_hop[:, 0] >= 0]  # without the padding of short routes
         return not len(used) or kinds.join(used)
 
-    def sends(self, program_ranks: np.ndarray, kinds: LinkKinds) -> "_Table | None":
+    def sends(self, program_ranks: np.ndarray, kinds: LinkKinds) -> _Table | None:
         """Return one send for each kind; None if the links of a kind are not all crossed by equally many transfers.
 
         If n transfers of a kind cross each link, the send's route lists that link n times, which loads it equally.

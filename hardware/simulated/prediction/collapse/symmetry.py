@@ -85,7 +85,7 @@ class Symmetry:
             raise CannotCollapse(f"collapse: {problem}: {HINT}")
         return np.sort(self.translated(group[None, :], distinct[:, None]), axis=1)
 
-    def cut_for(self, group: np.ndarray) -> "Symmetry":
+    def cut_for(self, group: np.ndarray) -> Symmetry:
         """Return a symmetry with the same classes, whose translations wrap around where the group ends.
 
         A group may be one of several blocks along an axis, as that of expert parallelism is along the data axis. Such
@@ -107,7 +107,7 @@ class Symmetry:
                 steps = [*steps, step]
         return self if len(axes) == len(self.axes) else Symmetry(axes, steps)
 
-    def rotating(self, hosts: np.ndarray, sites: np.ndarray) -> "Symmetry":
+    def rotating(self, hosts: np.ndarray, sites: np.ndarray) -> Symmetry:
         """Return this symmetry with further translations, which rotate the ranks within their hosts.
 
         An axis of 16 ranks on two hosts becomes an axis of the hosts and an axis of the 8 ranks of a host. That leaves

@@ -9,11 +9,10 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
+from typing import Any, override
 
 import torch
 from torch import nn
-from typing_extensions import override
 
 from hardware.simulated.prediction.replay import watchers
 from hardware.simulated.prediction.replay.dry_run import BlockPass, DryRun, Release

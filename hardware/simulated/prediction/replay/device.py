@@ -3,12 +3,11 @@
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, override
 
 import torch
 import torch.distributed as dist
 from torch import nn
-from typing_extensions import override
 
 from hardware.simulated.communication.exchange import Part
 from hardware.simulated.costs.pace import Pace
@@ -105,7 +104,7 @@ def _collect_storage_keys(tensors: Iterable[Any]) -> set[int]:
 class TapedStream(Stream):
     """A stream whose events, and waits for them, go onto its device's tape."""
 
-    device: "TapedDevice"
+    device: TapedDevice
 
     @override
     def mark(self) -> Signal:

@@ -14,11 +14,10 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Literal
+from typing import Any, Literal, override
 
 import numpy as np
 import torch
-from typing_extensions import override
 
 from hardware.simulated.communication.values import is_fake
 from hardware.simulated.prediction.replay import watchers

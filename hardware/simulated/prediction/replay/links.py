@@ -7,10 +7,9 @@ is then too fast by about the time in which both have used the cards, and is rep
 from collections import Counter, defaultdict
 from collections.abc import Hashable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, override
 
 import numpy as np
-from typing_extensions import override
 
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.base import Network

@@ -6,10 +6,9 @@ The second is run and recorded once, and then played for all others. Inside a pa
 
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, override
 
 import torch
-from typing_extensions import override
 
 from hardware.simulated.communication.values import is_fake
 from hardware.simulated.prediction.replay.blocks import Blocks

@@ -59,7 +59,7 @@ class Replay:
         self.ranks: list[ReplayedPasses] = []
         self.gave_up = ""
 
-    def more_careful(self, failure: BaseException | None) -> "Replay | None":
+    def more_careful(self, failure: BaseException | None) -> Replay | None:
         """Return the replay with which the run must be repeated, because an assumption was wrong; else None."""
         if not self.applies or isinstance(failure, KeyboardInterrupt):
             return None

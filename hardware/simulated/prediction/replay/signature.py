@@ -5,7 +5,7 @@ from contextlib import ExitStack, contextmanager
 from enum import Enum
 from functools import partial
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
-from typing import Any
+from typing import Any, cast
 
 import torch
 import torch.distributed as dist
@@ -47,7 +47,7 @@ class Signature:
     def of(self, thing: Any) -> Hashable:
         """Describe an object; see `of_forward`."""
         if isinstance(thing, _BY_VALUE):
-            return type(thing), thing
+            return cast(Hashable, (type(thing), thing))
         if isinstance(thing, _BY_IDENTITY):
             return thing
         if isinstance(thing, list | tuple):
@@ -84,7 +84,7 @@ class Signature:
         if isinstance(thing, torch.Tensor) or type(thing).__module__.startswith("torch.distributed"):
             raise NotRepeatable(f"it refers to a {type(thing).__name__}")
         if hasattr(thing, "__dict__") and not hasattr(type(thing), "__slots__"):
-            return type(thing), self.of(vars(thing))
+            return cast(Hashable, (type(thing), self.of(vars(thing))))
         return _Same(thing)
 
     def _describe_module(self, module: nn.Module, is_root: bool) -> Hashable:

@@ -1,9 +1,9 @@
 """Links that remember how long any program takes alone. `Links` knows that only for programs that run in lockstep."""
 
 from functools import cached_property
+from typing import override
 
 import numpy as np
-from typing_extensions import override
 
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.base import Network

@@ -81,7 +81,7 @@ class Pass(NamedTuple):
     """The tape of a pass is played. Only the tape of a step has these."""
 
     stream: Stream | None
-    tape: "Tape"
+    tape: Tape
 
 
 Entry = Charge | Start | Post | Wait | Record | Follow | Pass
@@ -147,7 +147,7 @@ class Recording:
             return
         self.tape.hold(after_bytes - before_bytes)
 
-    def include(self, inner: "Recording", net_bytes: int) -> None:
+    def include(self, inner: Recording, net_bytes: int) -> None:
         """Append a recording that was made during this one, and whose work has kept this much memory."""
         self.tape.entries += inner.tape.entries
         self.events |= inner.events

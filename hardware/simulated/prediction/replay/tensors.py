@@ -18,7 +18,7 @@ class Like(NamedTuple):
     mode: Any
 
     @classmethod
-    def of(cls, tensor: Any) -> "Like":
+    def of(cls, tensor: Any) -> Like:
         """Return the description of a fake tensor."""
         place = tensor.stride(), tensor.storage_offset()
         kind = tensor.dtype, tensor.untyped_storage().nbytes(), tensor.requires_grad

@@ -91,7 +91,7 @@ class Choice:
     timed: Sequence[str]
 
     @classmethod
-    def of(cls, settings: Sequence[str]) -> "Choice":
+    def of(cls, settings: Sequence[str]) -> Choice:
         """Return the cases and overrides that these settings choose. The settings include hardware=gpus.
 
         Raises:

@@ -43,7 +43,7 @@ class Machine:
     topology: str
 
     @classmethod
-    def here(cls) -> "Machine":
+    def here(cls) -> Machine:
         """Describe this machine. This initialises CUDA, so processes that are forked afterwards cannot use CUDA.
 
         Raises:
@@ -92,6 +92,6 @@ class Machine:
 def _read_topology() -> str:
     try:
         table = subprocess.run(["nvidia-smi", "topo", "-m"], capture_output=True, text=True, check=True, timeout=30)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return ""
     return re.sub(r"\x1b\[[0-9;]*m", "", table.stdout).partition("Legend")[0].rstrip().strip("\n").expandtabs()

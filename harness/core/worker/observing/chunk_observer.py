@@ -1,8 +1,7 @@
 """Takes a native kernel's probes only at the end of a chunk, even if the evaluation points cut it into pieces."""
 
 from collections.abc import Sequence
-
-from typing_extensions import override
+from typing import override
 
 from harness.core.worker.observing.observer import Observer
 

@@ -10,9 +10,7 @@ sums. No lock is held during a call of `Place`, in which a simulated rank may gi
 import threading
 from bisect import bisect_right
 from collections.abc import Sequence
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from harness.core.checkpoints.counts import ONCE
 from harness.core.contract.observation import MeasuredNote
@@ -144,7 +142,7 @@ class _SumsByStep:
         with self._lock:
             _add_sums_(self._step, sums)
 
-    def end_step(self, before: int, after: int) -> "_SumsByStep":
+    def end_step(self, before: int, after: int) -> _SumsByStep:
         """Move the step's values to its row, send the row if that is complete, and return these sums."""
         if self._row and self._has_point_between(self._samples, before):
             self._send_row()  # since this rank's last step, other workers' steps have completed that step's row

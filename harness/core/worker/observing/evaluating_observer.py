@@ -11,10 +11,10 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from typing import override
 
 import torch
 from torch.distributed import ReduceOp
-from typing_extensions import override
 
 from harness.core.contract.observation import Observation
 from harness.core.contract.place import Place

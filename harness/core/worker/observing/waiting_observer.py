@@ -1,8 +1,7 @@
 """The observer for simulated workers whose next step depends on an evaluation; see `feedback.py`."""
 
 from collections.abc import Sequence
-
-from typing_extensions import override
+from typing import override
 
 from harness.core.worker.observing.observer import Observer
 

@@ -42,7 +42,7 @@ class ChunkSize(int):
 
     rule: Chunking
 
-    def __new__(cls, most: int, rule: Chunking) -> "ChunkSize":
+    def __new__(cls, most: int, rule: Chunking) -> ChunkSize:
         """Return a size of at most `most` samples."""
         size = super().__new__(cls, most)
         size.rule = rule
@@ -64,11 +64,11 @@ class ChunkSize(int):
         for offset in range(0, size, self.rule.piece):
             yield offset, min(self.rule.piece, size - offset)
 
-    def limit_to(self, most: int) -> "ChunkSize":
+    def limit_to(self, most: int) -> ChunkSize:
         """Return a size of at most `most` samples, with the same rule."""
         return ChunkSize(min(self, most), self.rule)
 
-    def divide_period(self, period: int) -> "ChunkSize":
+    def divide_period(self, period: int) -> ChunkSize:
         """Return a size for a worker that does something every `period` samples: equal chunks that add up to it."""
         size = math.ceil(period / math.ceil(period / self))
         return ChunkSize(size, replace(self.rule, growth=None, piece=size))

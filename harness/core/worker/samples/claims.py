@@ -1,8 +1,7 @@
 """Deals the samples of an asynchronous algorithm: a worker claims the next batch of its pool as soon as it asks."""
 
 from collections.abc import Iterator
-
-from typing_extensions import override
+from typing import override
 
 from harness.core.contract.place import Place
 from harness.core.worker.samples.dealing import Cursor, Dealing, IsDue, Span

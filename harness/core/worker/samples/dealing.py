@@ -52,5 +52,5 @@ class Dealing(ABC):
         """Return the factor of the latest batch's gradient with `data.weights=size`; see `size_weights.py`."""
 
     @abstractmethod
-    def keep_in_lockstep(self, lockstep: Lockstep) -> "Dealing":
+    def keep_in_lockstep(self, lockstep: Lockstep) -> Dealing:
         """Return a `Dealing` of the same samples for the workers of one replica, which must step together."""

@@ -1,9 +1,9 @@
 """Draws the order in which a worker visits the rows of its share."""
 
 from functools import partial
+from typing import override
 
 import torch
-from typing_extensions import override
 
 from harness.core.contract.place import Place
 from harness.core.contract.rows import Rows

@@ -11,8 +11,7 @@ A batch that has begun is finished. Before its next batch an absent worker waits
 import math
 from collections.abc import Callable, Sequence
 from functools import partial
-
-from typing_extensions import override
+from typing import override
 
 from harness.core.contract.place import Place
 from harness.core.program.attendance import Attendance

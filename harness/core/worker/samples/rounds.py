@@ -5,8 +5,7 @@ worker     0 0 1 1 2 2 | 0 0 1 1  2  2 |  0  1  2
 """
 
 from collections.abc import Iterator
-
-from typing_extensions import override
+from typing import override
 
 from harness.core.worker.samples.chunks import ChunkSize
 from harness.core.worker.samples.dealing import Cursor, Dealing, IsDue, Span

@@ -191,7 +191,7 @@ class Resumption:
         try:
             with self._file_time.uncharged():
                 yield
-        except (UserError, torch.OutOfMemoryError):
+        except UserError, torch.OutOfMemoryError:
             raise
         except (LookupError, ValueError, RuntimeError, TypeError) as error:
             cause = f"the checkpoint does not fit {name} of rank {self._place.rank} ({type(error).__name__}: {error})"

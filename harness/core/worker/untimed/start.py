@@ -12,8 +12,7 @@ started, the run time counts from the call of `train`, and there is no `time/set
 """
 
 from contextlib import AbstractContextManager
-
-from typing_extensions import override
+from typing import override
 
 from harness.core.contract.clock import SETUP_S, Clock
 from harness.core.contract.place import Place

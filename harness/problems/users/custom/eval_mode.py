@@ -7,12 +7,11 @@ fails, or unpacks the one tensor along its batch dimension, and so mistakes two 
 import warnings
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext, suppress
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 import torch
 from torch import nn
 from torch.overrides import TorchFunctionMode
-from typing_extensions import override
 
 from harness.environment.torch_private import tree_leaves
 from harness.errors import UserError

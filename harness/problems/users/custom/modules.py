@@ -103,7 +103,7 @@ def _decide_on_run_device(problem: Problem, node: dict[str, Any], caster: Caster
     device = torch.device(problem._run_device)
     try:  # large tensors stay on "meta": the operators that would fill them are only recorded
         built = deferred(lambda: _instantiate_model(node, problem).cpu(), min_bytes=hollow_from(problem))
-    except (UserError, NotRecorded):  # the constructor cannot be recorded, so build the model with all its values
+    except UserError, NotRecorded:  # the constructor cannot be recorded, so build the model with all its values
         built = OnMeta(_instantiate_model(node, problem).cpu(), recording=None)
     with dry_run_on(problem, device), sharing_activations():
         built.move_others_(device)  # all tensors but the parameters on "meta", which get their values after the cast

@@ -6,13 +6,12 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Any, ClassVar, Literal, Self
+from typing import Any, ClassVar, Literal, Self, override
 
 import numpy as np
 import torch
 from torch import nn
 from torch.utils.data import TensorDataset
-from typing_extensions import override
 
 from harness.environment.torch_private import (
     TreeSpec,

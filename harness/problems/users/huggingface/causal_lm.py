@@ -6,12 +6,11 @@ from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, ClassVar, Literal, NamedTuple
+from typing import Any, ClassVar, Literal, NamedTuple, override
 
 import numpy as np
 import torch
 from torch import nn
-from typing_extensions import override
 
 from harness.errors import UserError, require
 from harness.inspection.losses.terms import LossTerms

@@ -9,11 +9,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, override
 
 import numpy as np
 import torch.distributed as dist
-from typing_extensions import override
 
 from harness.data_files.stamps import joined, tree_stamp
 from harness.data_files.tokens import Tokens

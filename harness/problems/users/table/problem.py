@@ -4,13 +4,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, override
 
 import numpy as np
 import torch
 from torch import nn
 from torch.nn.functional import cross_entropy, mse_loss
-from typing_extensions import override
 
 from harness.data_files.datasets import find
 from harness.data_files.stamps import joined, stamp

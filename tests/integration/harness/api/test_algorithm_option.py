@@ -28,7 +28,7 @@ def define_local_sgd(scale=1):
     @dataclass(frozen=True)
     class Mine(twinclock.Algorithm):
         synchronous = decentralised = True
-        period: "twinclock.Count" = 4
+        period: twinclock.Count = 4
 
         def train(self, worker, problem):
             model = problem.build_model(worker.device, worker.seed)

@@ -124,7 +124,7 @@ def test_a_large_model_is_written_in_shards(tmp_path, monkeypatch):
     shards = {*json.loads((tmp_path / tensor_files.INDEX).read_text())["weight_map"].values()}
     assert shards == {each.name for each in tmp_path.glob("*.safetensors")} and len(shards) > 2
     load_weights_(loaded := Mixed(), file_in(tmp_path))
-    assert all(map(torch.equal, loaded.state_dict().values(), model.state_dict().values()))
+    assert all(map(torch.equal, loaded.state_dict().values(), model.state_dict().values(), strict=True))
 
 
 def pretrained(kind, **settings):

@@ -76,5 +76,5 @@ def gru_cell_backward(
     grad_reset = grad_update * from_hidden * reset * (1 - reset)
     grad_input = torch.cat([grad_reset, grad_keep, grad_update], 1)
     grad_hidden = torch.cat([grad_reset, grad_keep, grad_update * reset], 1)
-    biases = (grad_input.sum(0), grad_hidden.sum(0)) if has_bias else (None, None)
-    return grad_input, grad_hidden, grad * keep, *biases
+    input_bias, hidden_bias = (grad_input.sum(0), grad_hidden.sum(0)) if has_bias else (None, None)
+    return grad_input, grad_hidden, grad * keep, input_bias, hidden_bias

@@ -36,6 +36,8 @@ KERNELS: dict[str, Callable[..., Any]] = {  # by the name of the aten operator, 
         for overload in ("dtype", "dtype_out")
     },
     "histc": histogram,
-    **dict.fromkeys(("_use_cudnn_ctc_loss", "_use_cudnn_ctc_loss.Tensor"), lambda *arguments: False),
-    **dict.fromkeys(("_use_miopen_ctc_loss", "_use_miopen_ctc_loss.Tensor"), lambda *arguments: False),
+    "_use_cudnn_ctc_loss": lambda *arguments: False,
+    "_use_cudnn_ctc_loss.Tensor": lambda *arguments: False,
+    "_use_miopen_ctc_loss": lambda *arguments: False,
+    "_use_miopen_ctc_loss.Tensor": lambda *arguments: False,
 }

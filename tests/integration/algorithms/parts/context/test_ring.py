@@ -28,7 +28,7 @@ def test_every_ring_step_has_equal_work_and_keys_return_to_their_rank(size, monk
         targets = rings[0].pass_on(None)
         present = [present[targets.index(rank)] for rank in range(size)]
     assert sorted(seen) == [(q, k, q == k) for q, k in product(range(2 * size), repeat=2) if k <= q]
-    assert all(map(torch.equal, present, own))
+    assert all(map(torch.equal, present, own, strict=True))
 
 
 def test_ring_attention_uses_the_forward_dropout_mask_in_the_backward_pass():

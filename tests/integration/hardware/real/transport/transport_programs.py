@@ -95,7 +95,7 @@ def random_operations_equal_gloos(rank, size, count=96):
         seeds = range(first, first + 8)
         found = run_random_operations(seeds, ours, may_stride=True)
         for seed, expected in run_random_operations(seeds, gloos, may_stride=False).items():
-            assert all(map(torch.equal, found[seed], expected)), seed
+            assert all(map(torch.equal, found[seed], expected, strict=True)), seed
 
 
 def a_rank_is_killed(rank, size, seed):

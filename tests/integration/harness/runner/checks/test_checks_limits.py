@@ -180,7 +180,7 @@ def test_a_check_for_a_caveat_may_fail() -> None:
 
 
 class Link:
-    def __init__(self, previous: "Link | None") -> None:
+    def __init__(self, previous: Link | None) -> None:
         self.neighbours = [previous]
         self.visits = 0
 

@@ -55,7 +55,7 @@ def with_column(name, cells):
 
 
 def same_rows(one, other):
-    return all(map(torch.equal, one.train, other.train))
+    return all(map(torch.equal, one.train, other.train, strict=True))
 
 
 BARE, NAMED = text_of(SAMPLES), text_of([["a", "b", "kind"], *SAMPLES])
@@ -272,7 +272,7 @@ def test_matching_column_names_takes_linear_time(table, tmp_path, monkeypatch):
 def test_a_year_as_label_names_a_column_and_is_not_taken_for_a_position(table):
     rows = [[1000 + 37 * i, 3000 - 29 * i, 1500 + 31 * i] for i in range(60)]
     expected = table(text_of([["a", "b", "kind"], *rows])).train
-    assert all(map(torch.equal, table(text_of([[2010, 2015, 2019], *rows]), label=2019).train, expected))
+    assert all(map(torch.equal, table(text_of([[2010, 2015, 2019], *rows]), label=2019).train, expected, strict=True))
 
 
 @pytest.mark.parametrize(

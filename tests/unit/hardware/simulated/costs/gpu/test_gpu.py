@@ -108,7 +108,7 @@ def test_operators_that_cuda_fuses_are_charged_as_one_kernel_and_keep_their_valu
     of_fakes, (of_values, _, gradients) = passes(forward, shapes, h100())[0], passes(forward, shapes, h100(), False)
     assert sum(of_values) == pytest.approx(sum(of_fakes), rel=0.01)  # statistics of rows are not counted with values
     assert len(of_values) == len(of_fakes) == (count or len(of_fakes))
-    assert all(map(torch.equal, gradients, passes(forward, shapes, None, False)[2]))
+    assert all(map(torch.equal, gradients, passes(forward, shapes, None, False)[2], strict=True))
 
 
 def test_unfused_attention_has_the_same_values_and_keeps_its_scores():
