@@ -54,7 +54,7 @@ def as_settings(objects: Mapping[str, Any], folder: Path) -> list[str]:
 
 def loaded(path: str) -> Any:
     """Load a new copy of a pickled object. Its tensors are memory-mapped, so that workers share a dataset."""
-    return torch.load(path, map_location="cpu", weights_only=False, mmap=True)
+    return torch.load(path, map_location="cpu", pickle_module=pickling, weights_only=False, mmap=True)
 
 
 def iterated(path: str) -> Any:

@@ -1,8 +1,13 @@
-"""Adapts cloudpickle to write parametrized modules, which torch refuses, and to load without changing any class."""
+"""Adapts cloudpickle to write parametrized modules, which torch refuses, and to load without changing any class.
+
+A class or function of a notebook or script is stored as bytecode, which only the same version of Python can run.
+"""
 
 import dataclasses
+import pickle
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import CodeType
 from typing import Any
 
 import cloudpickle
@@ -12,6 +17,10 @@ from torch.nn.utils import parametrize
 
 from harness.environment.patching import patch
 from harness.environment.torch_private import _inject_new_class, _inject_property
+from harness.errors import UserError
+
+# The instruction RESUME and its cache, which all code has. Python 3.11 to 3.14 encode them differently.
+_RESUME = (lambda: None).__code__.co_code[:4]
 
 
 class Pickler(cloudpickle.Pickler):
@@ -37,6 +46,31 @@ def parametrized(original: type[nn.Module], names: list[str]) -> nn.Module:
     for name in names:
         _inject_property(module, name)
     return module
+
+
+class Unpickler(pickle.Unpickler):
+    """Refuses the bytecode of an earlier Python, which this one would misread without any check."""
+
+    def find_class(self, module: str, name: str) -> Any:
+        """Return a global that the pickle names. cloudpickle gets the type of code objects from `_builtin_type`."""
+        if (module, name) == (internals.__name__, "_builtin_type"):
+            return _find_builtin_type
+        return super().find_class(module, name)
+
+
+def _find_builtin_type(name: str) -> Any:
+    return _make_code if name == "CodeType" else internals._builtin_type(name)
+
+
+def _make_code(*arguments: Any) -> CodeType:
+    bytecode = arguments[6]  # `codestring` in the signature of `CodeType`
+    if _RESUME not in bytecode:
+        raise UserError(
+            "a class or function of this run was pickled by an earlier Python, whose bytecode this one cannot run: "
+            "pass your objects again, as in twinclock.run('resume=FOLDER', model=..., dataset=...), "
+            "or load the run's model.safetensors into your own model"
+        )
+    return CodeType(*arguments)
 
 
 @contextmanager

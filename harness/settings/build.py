@@ -198,7 +198,7 @@ def target_class(node: DictConfig, field: str) -> type:
     try:
         with seed_users_import(module):
             cls = getattr(import_module(module), name)
-    except NameClash as error:
+    except (NameClash, UserError) as error:
         raise UserError(f"{field}._target_={path}: {error}") from error
     except ModuleNotFoundError as error:
         if not module.startswith(str(error.name)):

@@ -67,7 +67,7 @@ def reported(what: str, fix: str) -> Iterator[None]:
         cause: BaseException = error
         while cause.__cause__ and (isinstance(cause, InstantiationException | ImportError) or not str(cause).strip()):
             cause = cause.__cause__  # look behind Hydra's wrappers, and behind errors without a message
-        if isinstance(cause, NameClash):
+        if isinstance(cause, NameClash | UserError):
             raise UserError(f"{what}: {cause}") from error
         frames = traceback.extract_tb(cause.__traceback__)
         user_frames = [frame for frame in frames if not frame.filename.startswith(_LIBRARIES)]
