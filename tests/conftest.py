@@ -97,6 +97,14 @@ def starts_autograd():
     torch.ones(1, requires_grad=True).backward()
 
 
+@pytest.fixture(autouse=True, scope="session")
+def has_lock_of_progress_bars():
+    """Create tqdm's lock before any test, since it is a file in /dev/shm that stays until the process ends."""
+    from tqdm import tqdm
+
+    tqdm.get_lock()
+
+
 @pytest.fixture(autouse=True)
 def keeps_gpus_visible():
     """Undo that a command in the test's process has hidden the GPUs, which would change later tests."""

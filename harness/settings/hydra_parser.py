@@ -1,4 +1,4 @@
-"""Lets Hydra 1.3 build its argument parser on Python 3.14.
+"""Lets Hydra 1.3 build its argument parser.
 
 The help of Hydra's flag --shell-completion is an object that loads all plugins when it is printed. Since Python 3.14,
 `add_argument` refuses a help that is not a string.
