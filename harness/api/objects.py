@@ -54,7 +54,14 @@ def as_settings(objects: Mapping[str, Any], folder: Path) -> list[str]:
 
 def loaded(path: str) -> Any:
     """Load a new copy of a pickled object. Its tensors are memory-mapped, so that workers share a dataset."""
-    return torch.load(path, map_location="cpu", pickle_module=pickling, weights_only=False, mmap=True)
+    try:
+        return torch.load(path, map_location="cpu", pickle_module=pickling, weights_only=False, mmap=True)
+    except pickling.EarlierBytecode as error:
+        saving = f"torch.save(OBJECT, {path!r}, pickle_module=cloudpickle)"
+        fix = f"keep a copy of that file, create the same object again, and replace the file with {saving}"
+        if Path(path).name.startswith("algorithm-"):
+            fix = "repeat the call in Python, and pass algorithm= again"
+        raise UserError(f"{path} has the bytecode of an earlier Python, which this one cannot run: {fix}") from error
 
 
 def iterated(path: str) -> Any:

@@ -1,14 +1,16 @@
-"""Adapts cloudpickle to write parametrized modules, which torch refuses, and to load without changing any class.
+"""Adapts cloudpickle to write parametrized modules and lazy annotations, and to load without changing any class.
 
 A class or function of a notebook or script is stored as bytecode, which only the same version of Python can run.
 """
 
 import dataclasses
 import pickle
+from annotationlib import Format, ForwardRef, get_annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
-from types import CodeType
-from typing import Any
+from functools import partial
+from types import CodeType, FunctionType
+from typing import Any, TypeAliasType
 
 import cloudpickle
 from cloudpickle import cloudpickle as internals
@@ -17,9 +19,8 @@ from torch.nn.utils import parametrize
 
 from harness.environment.patching import patch
 from harness.environment.torch_private import _inject_new_class, _inject_property
-from harness.errors import UserError
 
-# The instruction RESUME and its cache, which all code has. Python 3.11 to 3.14 encode them differently.
+# The instruction RESUME and its cache, which all code has. Python 3.11 to 3.14 encode them differently from 3.15.
 _RESUME = (lambda: None).__code__.co_code[:4]
 
 
@@ -27,7 +28,14 @@ class Pickler(cloudpickle.Pickler):
     """Writes a module with `weight_norm` or the like as its original class, its state and its parametrized names."""
 
     def reducer_override(self, obj: Any) -> Any:
-        """Return how to rebuild a parametrized module. Other objects are left to cloudpickle."""
+        """Return how to rebuild a parametrized module or an annotation. Other objects are left to cloudpickle."""
+        if isinstance(obj, ForwardRef):  # it refers to the namespace of its class, which is being pickled
+            return ForwardRef, (obj.__forward_arg__,)
+        if isinstance(obj, TypeAliasType) and obj.__module__ == "__main__":  # other processes cannot import it
+            return partial(TypeAliasType, type_params=obj.__type_params__), (obj.__name__, obj.__value__)
+        if isinstance(obj, FunctionType) and _has_undefined_annotation(obj):
+            with _annotate_with_strings(obj):
+                return super().reducer_override(obj)
         if obj is dataclasses.MISSING:  # a copy would count as the default of a dataclass's field
             return getattr, (dataclasses, "MISSING")
         is_parametrized = isinstance(obj, nn.Module) and "parametrizations" in vars(obj).get("_modules", ())
@@ -39,6 +47,26 @@ class Pickler(cloudpickle.Pickler):
         return parametrized, (original_class, tensor_names), original_class.__getstate__(obj)
 
 
+def _has_undefined_annotation(function: FunctionType) -> bool:
+    """Return whether an annotation has a name that is not defined, such as one imported only for type checkers."""
+    try:
+        get_annotations(function)
+    except NameError:
+        return True
+    return False
+
+
+@contextmanager
+def _annotate_with_strings(function: FunctionType) -> Iterator[None]:
+    """Replace a function's annotations by their text in this block, since cloudpickle would evaluate them."""
+    annotate = function.__annotate__
+    function.__annotations__ = get_annotations(function, format=Format.STRING)
+    try:
+        yield
+    finally:
+        function.__annotate__ = annotate  # this also drops the strings
+
+
 def parametrized(original: type[nn.Module], names: list[str]) -> nn.Module:
     """Return a module without state, of the class that `register_parametrization` makes for these tensors."""
     module = original.__new__(original)
@@ -46,6 +74,10 @@ def parametrized(original: type[nn.Module], names: list[str]) -> nn.Module:
     for name in names:
         _inject_property(module, name)
     return module
+
+
+class EarlierBytecode(pickle.UnpicklingError):
+    """A pickle holds a class or function of an earlier Python."""
 
 
 class Unpickler(pickle.Unpickler):
@@ -65,11 +97,7 @@ def _find_builtin_type(name: str) -> Any:
 def _make_code(*arguments: Any) -> CodeType:
     bytecode = arguments[6]  # `codestring` in the signature of `CodeType`
     if _RESUME not in bytecode:
-        raise UserError(
-            "a class or function of this run was pickled by an earlier Python, whose bytecode this one cannot run: "
-            "pass your objects again, as in twinclock.run('resume=FOLDER', model=..., dataset=...), "
-            "or load the run's model.safetensors into your own model"
-        )
+        raise EarlierBytecode
     return CodeType(*arguments)
 
 

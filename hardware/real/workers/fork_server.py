@@ -91,7 +91,7 @@ def _use_our_server() -> Iterator[None]:
     """Run a block whose processes `SERVER` forks. Afterwards the user's code can still choose a start method."""
     start_method = multiprocessing.get_start_method(allow_none=True)
     # A worker inherits the default start method, and would not know one that a library has added, such as "loky".
-    if start_method not in (None, *multiprocessing.get_all_start_methods()):
+    if start_method not in (None, "fork", "forkserver", "spawn"):
         multiprocessing.set_start_method("spawn", force=True)
     try:  # `multiprocessing` has no argument for another server, so the function that reaches its own is replaced
         with patch(forkserver, "connect_to_new_process", SERVER.connect_to_new_process):

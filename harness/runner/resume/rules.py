@@ -1,8 +1,6 @@
 """Decides what a resumed run may change, and from which checkpoint it continues (docs/guides/checkpoints.md)."""
 
 import math
-import platform
-import re
 import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, is_dataclass
@@ -24,7 +22,6 @@ from harness.settings.folders import shown
 # The algorithm's settings that a resume may change, since no saved state depends on them.
 STEERING = ("learning_rate", "schedule", "max_grad_norm")
 MOVING = ("num_workers", "hardware", "kind", "algorithm._target_")  # these, and `LAYOUT`, move work between ranks
-_PICKLE = r"problem\.\w+\.path=.*/objects/\w+-[0-9a-f]{16}\.pt"  # a setting that `harness/api/objects.py` has written
 Change = tuple[str, Any, Any]  # a setting, its earlier value and its present one
 
 
@@ -120,17 +117,6 @@ class Resume:
         return [(key, old, new) for key, old, new in budget_changes if key != "budget.observations"]
 
     @cached_property
-    def repickled(self) -> list[Change]:
-        """The changed files of objects such as `model=`, if another version of Python has pickled the earlier ones.
-
-        Equal objects then have other pickles, and only the new ones can be loaded if they hold code.
-        """
-        earlier_python = self.manifest.get("versions", {}).get("python", "")
-        if earlier_python.split(".")[:2] == list(platform.python_version_tuple()[:2]):
-            return []
-        return [change for change in self.changes if re.fullmatch(_PICKLE, f"{change[0]}={change[1]}")]
-
-    @cached_property
     def budget_samples(self) -> int:
         """The number of samples in the whole run, under the new setup."""
         return self.setup.budget_samples
@@ -189,7 +175,7 @@ class Resume:
 
     def check(self) -> None:
         """Refuse settings that a resume cannot change, and a run that has ended and would only repeat itself."""
-        allowed = [*self.moving, *self.limits, *self.repickled]
+        allowed = [*self.moving, *self.limits]
         for key, old, new in self.changes:
             group = key.partition(".")[0]  # `KEPT` has the groups that define the training, such as `problem`
             changes_augmentation = key == "loader.seed_by" and old is not None

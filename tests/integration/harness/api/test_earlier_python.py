@@ -1,5 +1,8 @@
-"""Objects that an earlier Python has pickled: their bytecode is never run, and a resume takes new ones."""
+"""The bytecode of an earlier Python is never run, and a run goes on once its objects are saved again."""
 
+import zipfile
+
+import cloudpickle
 import pytest
 import torch
 from torch import nn
@@ -9,42 +12,45 @@ import twinclock
 from harness.api import forking
 from harness.api.objects import loaded, write_object
 from harness.errors import UserError
-from harness.records.record import Record
 
 SMALL = ("algorithm=all_reduce", "hardware=sim_ethernet", "hardware.num_workers=2", "baseline=none", "tracking=files")
+BEGINNINGS = {"3.11": "97 00 64 01", "3.14": "80 00 5e 00"}  # the first two instructions of `lambda: 0`
 
 
-# The first two instructions of `lambda: 0` in Python 3.11 and in 3.14.
-@pytest.mark.parametrize("beginning", ["97 00 64 01", "80 00 5e 00"])
-def test_bytecode_of_an_earlier_python_is_refused(tmp_path, beginning):
-    def get_seven():
-        return 7
+def make_earlier(path, version):
+    """Give all code in a file the beginning that another Python writes. torch's pickles hold bytes as Latin-1 text."""
+    now = (lambda: 0).__code__.co_code[:4].decode("latin-1").encode()
+    earlier = bytes.fromhex(BEGINNINGS[version]).decode("latin-1").encode()
+    with zipfile.ZipFile(path) as archive:
+        pickle = archive.read("archive/data.pkl")
+    path.write_bytes(path.read_bytes().replace(pickle, pickle.replace(now, earlier)))
 
-    path = write_object("loss", get_seven, tmp_path)
+
+@pytest.mark.parametrize("version", BEGINNINGS)
+@pytest.mark.parametrize(("name", "fix"), [("loss", "torch.save"), ("algorithm", "pass algorithm= again")])
+def test_bytecode_of_an_earlier_python_is_refused(tmp_path, version, name, fix):
+    path = write_object(name, lambda: 7, tmp_path)
     assert loaded(str(path))() == 7
-    bytecode = get_seven.__code__.co_code
-    path.write_bytes(path.read_bytes().replace(bytecode, bytes.fromhex(beginning) + bytecode[4:]))
-    with pytest.raises(UserError, match="pickled by an earlier Python"):
+    make_earlier(path, version)
+    with pytest.raises(UserError, match=f"bytecode of an earlier Python.*{fix}"):
         loaded(str(path))
 
 
 @pytest.mark.slow
-def test_only_the_run_of_another_python_resumes_with_new_pickles(tmp_path, request):
+def test_a_run_resumes_once_its_object_is_saved_again(tmp_path, request):
     request.addfinalizer(forking.stop)
 
-    def train(*settings):
-        class Net(nn.Linear):  # each definition has another pickle
-            def forward(self, inputs):
-                return super().forward(inputs).tanh()
+    def loss(outputs, targets):
+        return nn.functional.cross_entropy(outputs, targets)
 
-        torch.manual_seed(0)
-        dataset = TensorDataset(torch.randn(128, 3), torch.arange(128) % 2)
-        saving = "checkpoint.every_epochs=1", "checkpoint.keep=1", f"runs_dir={tmp_path}"
-        return twinclock.run(*SMALL, *saving, *settings, model=Net(3, 2), dataset=dataset, quiet=True)
-
-    folder = train("budget.epochs=2").folder
-    with pytest.raises(UserError, match=r"cannot change how the run trains \(problem.model.path"):
-        train(f"resume={folder}", "budget.epochs=3")
-    Record(folder).amend({"versions": Record(folder).manifest()["versions"] | {"python": "3.11.7"}})
-    resumed = train(f"resume={folder}", "budget.epochs=3")
-    torch.testing.assert_close(resumed.model.state_dict(), train("budget.epochs=3").model.state_dict(), rtol=0, atol=0)
+    objects = {"model": nn.Linear(3, 2), "dataset": TensorDataset(torch.randn(128, 3), torch.arange(128) % 2)}
+    settings = *SMALL, "checkpoint.every_epochs=1", "checkpoint.keep=1", f"runs_dir={tmp_path}"
+    whole = twinclock.run(*settings, "budget.epochs=3", **objects, loss=loss).model
+    folder = twinclock.run(*settings, "budget.epochs=2", **objects, loss=loss).folder
+    (path,) = tmp_path.glob("objects/loss-*.pt")
+    make_earlier(path, "3.11")
+    with pytest.raises(UserError, match="bytecode of an earlier Python"):
+        twinclock.run(f"resume={folder}", "budget.epochs=3")
+    torch.save(loss, path, pickle_module=cloudpickle)
+    resumed = twinclock.run(f"resume={folder}", "budget.epochs=3").model
+    torch.testing.assert_close(resumed.state_dict(), whole.state_dict(), rtol=0, atol=0)
