@@ -94,6 +94,7 @@ FAILS = """
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:Module globals is missing")  # Python's `linecache` warns of it in `__mp_main__`
 def test_failures_come_back_as_torchs_exceptions(launch):
     done = launch(HEAD + FAILS, "--num-workers 2")
     expected = "1 3 None", "1 -9 SIGKILL", "deadlock", True
