@@ -19,7 +19,7 @@ from harness.runner.setup import Setup
 from harness.terminal.commands import typed
 
 Sharding = Literal["none", "optimizer", "full"]  # on the data axis: nothing, optimizer state (ZeRO-1), all (FSDP)
-CHECKPOINTING = (False, "selective", True)
+CHECKPOINTING: tuple[bool | str, ...] = (False, "selective", True)
 STAGES = (1, 2)  # pipeline stages of a GPU: 1F1B, and interleaved 1F1B
 _STEPS = 2  # steps of a prediction: the first creates the optimizer's state, and all later ones are like the second
 _MOST_TENSOR = 8  # the largest tensor degree on a network without devices_per_host
