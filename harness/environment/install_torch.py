@@ -30,7 +30,7 @@ KERNELS = {
     "cu134": {"x86_64": (75, 80, 86, 90, 100, 120), "aarch64": (80, 90, 100, 110, 120)},
     "cu135": {"x86_64": (75, 80, 86, 90, 100, 120), "aarch64": (80, 90, 100, 110, 120)},
 }
-INTEGRATED = (53, 62, 72, 87, 101)  # Jetson's GPUs, which cannot run the kernels of other GPUs
+INTEGRATED = (53, 62, 72, 87)  # Jetson's older GPUs, which cannot run the kernels of other GPUs
 # From https://docs.nvidia.com/deploy/cuda-compatibility/minor-version-compatibility.html
 FIRST_DRIVER = {12: 525, 13: 580}  # the first driver for each major version of CUDA; it runs all minor versions
 _CAPABILITY_ATTRIBUTES = (75, 76)  # CU_DEVICE_ATTRIBUTE_COMPUTE_CAPABILITY_MAJOR and _MINOR

@@ -56,7 +56,8 @@ def liblinear(loss):
     matrix = sp.csr_matrix((rows.values.numpy(), rows.indices.numpy(), rows.indptr.numpy()))
     same = {"fit_intercept": False, "tol": 1e-10, "max_iter": 10**6, "random_state": 0}
     if loss == "logistic":
-        fitted = LogisticRegression(solver="liblinear", alpha=len(rows) * L2, **same).fit(matrix, labels)
+        with pytest.warns(FutureWarning, match="'liblinear' was deprecated"):
+            fitted = LogisticRegression(solver="liblinear", alpha=len(rows) * L2, **same).fit(matrix, labels)
     else:
         fitted = LinearSVC(loss=loss.replace(" ", "_"), dual=True, C=1 / (len(rows) * L2), **same).fit(matrix, labels)
     return value(problem, fitted.coef_[0])
