@@ -25,7 +25,7 @@ from algorithms.streaming_diloco import StreamingDiLoCo
 from algorithms.tensor_parallel import TensorParallel
 from algorithms.zero1 import Zero1
 from algorithms.zero1_plain import PlainZero1
-from harness.deprecated.traffic import (
+from traffic import (
     bytes_handed_on,
     bytes_of_batch,
     bytes_of_gradients,

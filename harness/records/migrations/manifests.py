@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from copy import deepcopy
 from typing import Any
 
-from harness.deprecated.old_names import current_name
+from harness.records.migrations.names import current_name
 from harness.target import LOSS
 
 # Settings that runs of earlier versions lack, with their defaults: by section of conf/config.yaml, and by class.

@@ -1,0 +1,1 @@
+"""Brings the files of earlier releases into today's form."""
