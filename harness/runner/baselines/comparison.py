@@ -21,7 +21,7 @@ from harness.runner.baselines.retiming import (
     time_short_run,
 )
 from harness.runner.baselines.search import confirm_references, find_references, find_stored_references
-from harness.runner.baselines.setups import FOUND, make_sequential_baseline, match_run_length
+from harness.runner.baselines.setups import FOUND, match_run_length
 from harness.runner.baselines.tuned import tune_baseline_once
 from harness.runner.program.timed_as import why_untimed
 from harness.runner.setup import Setup
@@ -119,7 +119,7 @@ class Baselines:
         elif self.references is not None:
             references = replace(self.references, is_tuned=self.tuned is not None)
             command_id = self.timings.command_id if self.timings else None
-            entries = summarize_speedups(outcome, self.setup, references, command_id, self.tuned)
+            entries = summarize_speedups(outcome, self.setup, references, command_id)
         return replace(outcome, summary=outcome.summary | entries)
 
     def find_for_other_job(self, outcome: Outcome | None) -> References:
@@ -154,13 +154,11 @@ class Baselines:
             self.references = replace(self.references, **changes)
 
 
-def summarize_speedups(
-    outcome: Outcome, setup: Setup, references: References, command_id: str | None, tuned: Setup | None = None
-) -> Summary:
+def summarize_speedups(outcome: Outcome, setup: Setup, references: References, command_id: str | None) -> Summary:
     """Return the summary entries of the speedups, and those of the repeated timings if there is a `command_id`."""
     if command_id is None:
         return references.compare(outcome, setup.settings.target)
-    timings = summarize_margins(references, tuned or make_sequential_baseline(setup))
+    timings = summarize_margins(references)
     timings[COMMAND_ID] = command_id
     if references.baseline is not None:
         timings |= summarize_timings(outcome.summary, references.baseline)

@@ -10,13 +10,13 @@ import math
 import statistics
 import time
 from collections.abc import Mapping
-from dataclasses import asdict, replace
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
 from harness.environment.claims import claim
 from harness.environment.json_lines import append_line, read_lines
-from harness.records.canonical import digest, to_json
+from harness.records.canonical import to_json
 from harness.records.index import RunIndex
 from harness.records.manifest import new_run_id
 from harness.records.metrics import Summary
@@ -167,18 +167,11 @@ def summarize_timings(summary: Summary, baseline: Reference) -> Summary:
     return entries
 
 
-def summarize_margins(references: References, sequential: Setup) -> Summary:
-    """Return the margins of the baselines' timings, and `perf/slice*`, where a slice means one such timing."""
+def summarize_margins(references: References) -> Summary:
+    """Return the margins of the baselines' timings."""
     entries: Summary = {}
     for key, reference in ((TIMING_MARGIN, references.baseline), (SELF_MARGIN, references.alone)):
         if reference and reference.factors:
             factors = reference.factors
             entries[key] = estimate_timing_margin(max(factors) / min(factors), len(factors))
-    baseline = references.baseline
-    if baseline and baseline.factors:
-        rate = baseline.summary.get("target/samples_per_s") or baseline.summary["perf/samples_per_s"]
-        entries["perf/slice_sample_s"] = 1 / rate
-        entries["perf/slice_margin_frac"] = entries[TIMING_MARGIN]
-        entries["perf/slices"] = len(baseline.factors)
-        entries["perf/slice_step_id"] = digest(asdict(sequential.work))
     return entries

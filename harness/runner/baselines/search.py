@@ -22,10 +22,11 @@ from harness.environment.claims import claim
 from harness.errors import Diverged, TwinclockError, UserError, require
 from harness.records.baselines import shrink_curve
 from harness.records.index import RunIndex
-from harness.records.metrics import compare, retarget
+from harness.records.metrics import retarget
 from harness.records.mixed_loss import has_same_definition
 from harness.records.outcome import Outcome
 from harness.records.record import Record
+from harness.records.speedup import compute_speedups
 from harness.runner.baselines import size
 from harness.runner.baselines.kept import KeptBaselines
 from harness.runner.baselines.origin import Origin, run_key, was_just_measured
@@ -320,8 +321,8 @@ def _read_if_intact(record: Record, target: Target) -> Reference | None:
     """Return a recorded run as a reference, or None if its files were edited and can no longer be compared."""
     try:
         reference = replace(Reference.from_record(record), is_reused=True)
-        summary = retarget(reference.summary, reference.rows, target)
-        compare(summary, summary)  # this fails if a value that comparisons need is missing or damaged
+        # Comparing the run with itself fails if a value that comparisons need is missing or damaged.
+        compute_speedups(reference.retarget(target), baseline=None, alone=None, target=target)
     except ArithmeticError, AttributeError, LookupError, TypeError, ValueError:
         return None
     return reference

@@ -86,7 +86,7 @@ def test_stored_baselines_are_repeated_once_before_the_run(machine, tmp_path, un
     first = train(tmp_path, *chosen).summary
     later = train(tmp_path, *chosen, name="later").summary
     assert machine.log == ["the run", "all_reduce", "sgd", "the run"]
-    for key in ("speedup/time_to_target", "speedup/baseline_s", "speedup/self", "perf/slice_sample_s"):
+    for key in ("speedup/time_to_target", "speedup/baseline_s", "speedup/self"):
         assert later[key] == pytest.approx(3 * first[key])
     assert later["time/baseline_timings_s"] == pytest.approx([later["speedup/baseline_s"]])
     assert "speedup/baseline_age_s" not in first | later
