@@ -11,7 +11,7 @@ is the same as if each replica were one worker that trains on the replica's whol
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import ClassVar, TypeVar, override
+from typing import ClassVar, override
 
 from algorithms.base import Axis, Preflight
 from algorithms.fsdp import FSDPSettings
@@ -37,8 +37,6 @@ from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
 from harness.rules import Count, hints_of
-
-_Class = TypeVar("_Class", bound=type)
 
 
 @dataclass(frozen=True)
@@ -91,13 +89,13 @@ class Group(Inner, SplitSettings):
         return savings
 
 
-def _require_settings(*names: str) -> Callable[[_Class], _Class]:
+def _require_settings[Class: type](*names: str) -> Callable[[Class], Class]:
     """Return a class decorator that makes these inherited `optional` settings required.
 
     An optional setting at its default is left out of `pair_id`, the hash that identifies a run. A required one is not.
     """
 
-    def remove_defaults(cls: _Class) -> _Class:
+    def remove_defaults(cls: Class) -> Class:
         cls.__annotations__ = {name: hints_of(cls)[name] for name in names}  # redeclares the fields, without defaults
         return cls
 

@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from typing import ClassVar, TypeVar, override
+from typing import ClassVar, override
 
 from algorithms.base import Axis, Preflight
 from algorithms.parts.optimizers.built_in import Optimizer
@@ -39,8 +39,6 @@ from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
 from harness.problems.layered import Layered
-
-Batch = TypeVar("Batch")
 
 
 @dataclass(frozen=True)
@@ -135,7 +133,7 @@ class PipeDream(SplitAlgorithm):
                 dropped_sizes.append(len(samples))
 
 
-def one_f_one_b(batches: Iterable[Batch], depth: int) -> Iterator[tuple[bool, Batch]]:
+def one_f_one_b[Batch](batches: Iterable[Batch], depth: int) -> Iterator[tuple[bool, Batch]]:
     """Yield the passes of a stage: forward until `depth` batches are in flight, then backward and forward in turns.
 
     Yields:

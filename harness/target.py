@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from statistics import median_low
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from harness.crossing import DECIDING_GROWTH, Crossing, find_crossing
 from harness.errors import require
@@ -45,7 +45,6 @@ _RISING = re.compile(  # a name with one of these words, or ending like "top5", 
 _AXES = ("time/run_s", "progress/sample", "progress/epoch", "progress/update", "progress/sent_bytes")
 
 _Row = Mapping[str, Any]
-_AnyRow = TypeVar("_AnyRow", bound=_Row)
 
 
 def is_rising(metric: str) -> bool:
@@ -201,7 +200,7 @@ class Target(Component):
         return is_far or (self.metric == LOSS and has_blown_up(summary={}, rows=curve))
 
 
-def in_order(rows: Sequence[_AnyRow], probes: Sequence[_AnyRow]) -> list[_AnyRow]:
+def in_order[AnyRow: _Row](rows: Sequence[AnyRow], probes: Sequence[AnyRow]) -> list[AnyRow]:
     """Return the rows of a history and its probes together, in the order of their samples."""
     return sorted([*rows, *probes], key=lambda row: row["progress/sample"]) if probes else list(rows)
 

@@ -49,13 +49,6 @@ CASES += [make_case(SKEWED, period, rate, seed) for period, rate, seed in produc
 CASES += [make_case(IID, PERIODS[-1], 0.4, seed) for seed in SEEDS]
 
 
-def by_step(rows: Sequence[Row], period: int) -> dict[float, float]:
-    """Return the epochs to the target by learning rate, as means over seeds, without rates that never reach it."""
-    runs = where(rows, data=SKEWED, period=period)
-    epochs_by_rate = {rate: mean(runs, "stat/epochs_to_target", learning_rate=rate) for rate in STEPS}
-    return {rate: epochs for rate, epochs in epochs_by_rate.items() if not math.isnan(epochs)}
-
-
 def choose_runs(rows: Sequence[Row], period: int, data: str = SKEWED) -> list[Row]:
     """Return the rows of the learning rate that reaches the target in the fewest averages, with the key `averages`."""
     runs = []

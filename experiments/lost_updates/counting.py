@@ -12,7 +12,7 @@ from harness.errors import UserError, require
 from harness.kernels.counting import CountingKernel
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
-from harness.runner.baselines.setups import CONSTANT
+from harness.runner.defaults.baseline import CONSTANT
 from harness.runner.program.making import make_program
 from harness.runner.setup import Setup
 

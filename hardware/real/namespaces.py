@@ -16,7 +16,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from hardware.real import delay_line
 from hardware.real.cores.network_namespace import enter, enter_new
@@ -30,8 +29,6 @@ LARGEST_BYTES = 2**16  # the largest packet that a host can send
 QUEUE_BYTES = 2**26  # the queue of a link, long enough never to drop packets
 BURST_S = 3e-4  # an idle link may send this many seconds of traffic in one burst, to catch up when the kernel is late
 FRAMES = 3  # the smallest burst, in frames
-
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True)
@@ -180,17 +177,17 @@ def _set_ipv4_option(namespace: str, setting: str, value: str) -> None:
     _call_inside(namespace, lambda: Path("/proc/sys/net/ipv4", setting).write_text(value, encoding="ascii"))
 
 
-def _call_inside(namespace: str, work: Callable[[], _Result]) -> _Result:
+def _call_inside[Result](namespace: str, work: Callable[[], Result]) -> Result:
     """Call `work` inside a namespace, and return its result."""
 
-    def enter_and_work() -> _Result:
+    def enter_and_work() -> Result:
         enter(namespace)
         return work()
 
     return _call_in_thread(enter_and_work)
 
 
-def _call_in_thread(work: Callable[[], _Result]) -> _Result:
+def _call_in_thread[Result](work: Callable[[], Result]) -> Result:
     """Call `work` in a new thread, which may leave this process's namespace, and return its result."""
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(work).result()

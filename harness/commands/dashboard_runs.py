@@ -9,12 +9,13 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from harness.compare.ranking.references import ID, own_id
+from harness.compare.ranking.references import own_id
 from harness.compare.reading.run import Run
 from harness.errors import UserError
 from harness.records.baselines import Reference
 from harness.records.manifest import LABEL
 from harness.records.record import Record
+from harness.records.time_scale import ID
 from harness.records.tracking import WandB
 from harness.records.tracking.wandb_baseline import find_baseline
 from harness.records.tracking.wandb_destination import Destination, Present

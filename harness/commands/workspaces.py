@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from harness.commands.dashboard_runs import Tracked, find_baselines, restore_baselines, send_jobs
-from harness.compare.ranking.references import ID, own_id
+from harness.compare.ranking.references import own_id
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import MANIFEST, Skipped, read_runs, with_readable_rows
 from harness.compare.reading.settings import WORKERS
@@ -23,6 +23,7 @@ from harness.records import speedup_curves
 from harness.records.canonical import digest
 from harness.records.manifest import LABEL
 from harness.records.record import Record
+from harness.records.time_scale import ID
 from harness.records.tracking import WandB
 from harness.records.tracking.wandb_comparison import write_comparison
 from harness.records.tracking.wandb_content import POSITION, shorten_name

@@ -18,7 +18,7 @@ from contextlib import ExitStack
 from itertools import count
 from multiprocessing.connection import wait
 from tempfile import TemporaryFile
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from harness.environment.child_signals import pass_on_suspension
 from harness.environment.claims import try_preemption
@@ -27,9 +27,6 @@ from harness.environment.pool_process import PoolProcess
 from harness.environment.processes import describe_exit, read_allocated_bytes
 from harness.errors import UserError
 from harness.hidden_devices import NO_DEVICES, keeps_devices
-
-Job = TypeVar("Job")
-Result = TypeVar("Result")
 
 LOOK_S = 0.1  # the interval at which memory is measured
 RESERVE = 0.1  # the fraction of the pool's memory that stays free, for the growth between two measurements
@@ -42,7 +39,7 @@ class ProcessDied(UserError):
     took_s = 0.0
 
 
-class ProcessPool(Generic[Job, Result]):
+class ProcessPool[Job, Result]:
     """Calls a function for many jobs. A process starts when it gets its first job, and then takes further ones.
 
     Args:

@@ -2,16 +2,14 @@
 
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import torch
 
 from harness.environment.torch_private import tree_map_only
 
-Method = TypeVar("Method", bound=Callable[..., Any])
 
-
-def keep_needed_autograd(method: Method) -> Method:
+def keep_needed_autograd[Method: Callable[..., Any]](method: Method) -> Method:
     """Wrap a problem's method that computes its loss, so that it has autograd even under `torch.no_grad`.
 
     This happens only if the dry run has seen the loss differentiate. The caller then gets results without a graph.

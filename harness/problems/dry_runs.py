@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import wraps
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import torch
 from torch import nn
@@ -41,7 +41,6 @@ if TYPE_CHECKING:
 
 preload("torch._subclasses.schema_check_mode")  # otherwise _disable_current_modes imports it in the timed run
 
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 _device = ContextVar("the device of the dry run", default=CPU)
 
@@ -64,7 +63,7 @@ def get_dry_run_results(problem: "Problem") -> dict[tuple, Any]:
     return vars(problem).setdefault("_dry_runs", {})
 
 
-def cached_on_problem(function: Function) -> Function:
+def cached_on_problem[Function: Callable[..., Any]](function: Function) -> Function:
     """Cache a function's results on its first argument, a problem. The other arguments are positional and hashable."""
 
     @wraps(function)

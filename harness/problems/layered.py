@@ -55,12 +55,6 @@ class Layered(Problem):
         """Each layer's output shape and cost, by batch size. `outline.py` fills this cache, which workers share."""
         return {}
 
-    @cached_property
-    def shares_parameters(self) -> bool:
-        """Whether two layers share a parameter."""
-        parameter_ids = [id(parameter) for layer in shapes_of(self).children() for parameter in layer.parameters()]
-        return len(set(parameter_ids)) < len(parameter_ids)
-
     @abstractmethod
     def objective(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
         """Return the loss of a batch, such as the mean over its samples.

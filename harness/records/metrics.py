@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Any
 from harness.errors import require
 from harness.records.noise import Noise, estimate_curve_margin, estimate_margin
 from harness.records.time_scale import RECORD_AGE, find_median_factor, get_factor, scale_times
-from harness.records.time_scale import TIMING_FACTOR as TIMING_FACTOR
 from harness.target import BASELINE_NOISE, KEYS, NOISE, NOISY, Target
 
 if TYPE_CHECKING:

@@ -9,11 +9,10 @@ import copy
 from collections.abc import Iterator
 from dataclasses import fields, is_dataclass
 from functools import cache, cached_property
-from typing import Any, TypeVar
+from typing import Any
 
 from twinclock_imports.users_modules import is_ours
 
-_Part = TypeVar("_Part")
 _is_our_module = cache(is_ours)  # every rank asks about every part
 
 
@@ -29,7 +28,7 @@ def find_users_parts(component: Any, path: str = "algorithm") -> dict[str, Any]:
     return parts
 
 
-def copy_algorithm(algorithm: _Part) -> _Part:
+def copy_algorithm[Part](algorithm: Part) -> Part:
     """Return one rank's copy of an algorithm, with its own parts and its own copy of what `__post_init__` has made."""
     copied = _copy_with_parts(algorithm)
     settings = dict(_list_members(algorithm))
@@ -40,7 +39,7 @@ def copy_algorithm(algorithm: _Part) -> _Part:
     return copied
 
 
-def _copy_with_parts(component: _Part) -> _Part:
+def _copy_with_parts[Part](component: Part) -> Part:
     """Return a shallow copy of an algorithm, or of a part or container in it, with deep copies of users' parts."""
     replaced = {}
     for name, value in _list_members(component):
@@ -61,12 +60,12 @@ def _copy_with_parts(component: _Part) -> _Part:
     return copied
 
 
-def copy_part(part: _Part) -> _Part:
+def copy_part[Part](part: Part) -> Part:
     """Return a deep copy of a user's part. A built-in part, or one that cannot be copied, is returned as it is."""
     return _copy_or_share(part) if _is_users_part(part) else part
 
 
-def _copy_or_share(value: _Part) -> _Part:
+def _copy_or_share[Part](value: Part) -> Part:
     try:
         return copy.deepcopy(value)
     except Exception:  # it may hold a lock or an open file; for a part, a note before the run says that it is shared

@@ -3,13 +3,10 @@
 import math
 from collections.abc import Callable, Generator, Hashable, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 Settings = tuple[tuple[str, float], ...]  # values by key, such as (("algorithm.learning_rate", 0.5),)
 RATE = "algorithm.learning_rate"
 BATCH = "algorithm.batch_size"
-
-_Found = TypeVar("_Found")
 
 
 @dataclass(frozen=True)
@@ -60,12 +57,12 @@ class Result:
         return self.epochs < math.inf
 
 
-Search = Generator[list[Trial], list[Result], _Found]  # `Search[X]` returns an X at its end
+type Search[Found] = Generator[list[Trial], list[Result], Found]  # `Search[X]` returns an X at its end
 
 
-def together(searches: Sequence[Search[_Found]]) -> Search[list[_Found]]:
+def together[Found](searches: Sequence[Search[Found]]) -> Search[list[Found]]:
     """Advance searches side by side, so that their trials can run in parallel, and return what each has found."""
-    outcomes: dict[int, _Found] = {}  # what the finished searches have returned, by their numbers
+    outcomes: dict[int, Found] = {}  # what the finished searches have returned, by their numbers
     answers: dict[int, list[Result] | None] = dict.fromkeys(range(len(searches)))  # what to send; None starts a search
     while True:
         requests: dict[int, list[Trial]] = {}
@@ -80,12 +77,12 @@ def together(searches: Sequence[Search[_Found]]) -> Search[list[_Found]]:
         answers = {number: [next(results) for _ in trials] for number, trials in requests.items()}
 
 
-def driven(search: Search[_Found], run: Callable[[list[Trial]], list[Result]]) -> _Found:
+def driven[Found](search: Search[Found], run: Callable[[list[Trial]], list[Result]]) -> Found:
     """Run the trials of a search, and return what it has found."""
     try:
         trials = next(search)
         while True:
             trials = search.send(run(trials))
     except StopIteration as end:
-        outcome: _Found = end.value
+        outcome: Found = end.value
         return outcome

@@ -7,7 +7,6 @@ ones are drawn as soon as they exist. Numbers come from the tables here. Most dr
 import hashlib
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from harness.rules import hints_of
 from tests.combinations.options import (
@@ -20,8 +19,6 @@ from tests.combinations.options import (
     read_option,
     shrink_problem,
 )
-
-T = TypeVar("T")
 
 CARELESS = 0.04  # the probability that a choice ignores what was chosen before
 KERNELS = ("least_squares", "logistic_regression", "svm", "matrix_completion")
@@ -94,15 +91,15 @@ class Dice:
         """Return True with this probability."""
         return self.roll(f"whether {name}") < probability
 
-    def shuffle(self, name: str, options: Iterable[T]) -> list[T]:
+    def shuffle[T](self, name: str, options: Iterable[T]) -> list[T]:
         """Return the options in a random order."""
         return sorted(options, key=lambda option: self.roll(f"{name} {option}"))
 
-    def pick(self, name: str, options: Iterable[T]) -> T:
+    def pick[T](self, name: str, options: Iterable[T]) -> T:
         """Return one of the options."""
         return self.shuffle(name, options)[0]
 
-    def pick_fitting(self, name: str, options: Iterable[T], fitting: Iterable[T]) -> T:
+    def pick_fitting[T](self, name: str, options: Iterable[T], fitting: Iterable[T]) -> T:
         """Return one of the fitting options, or now and then any option."""
         return self.pick(name, options if self.happens(f"careless {name}", CARELESS) else fitting)
 

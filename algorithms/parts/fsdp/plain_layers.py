@@ -4,7 +4,7 @@ import operator
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import chain
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import torch
 import torch.distributed as dist
@@ -76,10 +76,7 @@ class LayerShard:
             vector.untyped_storage().resize_(0)
 
 
-Kind = TypeVar("Kind", bound=LayerShard)
-
-
-class ShardedModel(Generic[Kind]):
+class ShardedModel[Kind: LayerShard]:
     """A worker's shards of all layers and of the root, joined in one vector, and their optimizer.
 
     Args:

@@ -13,7 +13,7 @@ A sum is an all-reduce. All collectives are called through torch.distributed, wh
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar, override
+from typing import Any, override
 
 import torch
 import torch.distributed as dist
@@ -22,7 +22,6 @@ from torch.nn.functional import linear
 POSITIONS = 1  # the sequence dimension of an activation of shape (samples, positions, features)
 
 Move = Callable[[torch.Tensor], torch.Tensor]  # an entry of the table above, such as a sum or a gather
-Entered = TypeVar("Entered")
 
 
 class TensorGroup:
@@ -59,7 +58,7 @@ class TensorGroup:
             return self.once_for(x, lambda tensor: _communicate(tensor, self.all_positions, self.scatter))
         return self.once_for(x, lambda tensor: _communicate(tensor, _identity, self.sum))
 
-    def once_for(self, x: torch.Tensor, enter: Callable[[torch.Tensor], Entered]) -> Entered:
+    def once_for[Entered](self, x: torch.Tensor, enter: Callable[[torch.Tensor], Entered]) -> Entered:
         """Return `enter(x)`, which is computed once for successive layers that take the same tensor."""
         for cached_input, version, cached_result in self._entered:
             if cached_input is x and version == x._version:  # a write in place raises a tensor's version

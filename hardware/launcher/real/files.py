@@ -41,14 +41,12 @@ class Job:
         cpus: the CPUs of each rank, which then runs like a worker of `hardware=cpu`; None to leave ranks, gloo's
             threads and the memory allocator as they are under torchrun.
         everywhere: the CPUs that the launcher may use.
-        may_spawn: is ignored; programs for earlier versions pass it.
     """
 
     options: Options
     outputs: dict[int, tuple[str, str]]
     cpus: Sequence[tuple[int, ...]] | None
     everywhere: set[int]
-    may_spawn: bool = False
 
     @property
     def shares_cores(self) -> bool:

@@ -73,7 +73,6 @@ class Life:
         start_s: the time of the run at which this attempt starts.
         names_gpus: whether the text of the script names GPUs.
         server: simulates the ranks that the script starts itself; None within such ranks.
-        may_spawn: is ignored; programs for earlier versions pass it.
         spawn, children: the number of a spawn, and the processes that its ranks run in place of the script.
     """
 
@@ -87,7 +86,6 @@ class Life:
     start_s: float
     names_gpus: bool
     server: Server | None = None
-    may_spawn: bool = False
     spawn: int = 0
     children: Sequence[Child] = ()
 

@@ -19,7 +19,7 @@ from hardware.simulated.devices.account import Account
 from hardware.simulated.devices.device_memory import DeviceMemory
 from hardware.simulated.devices.futures import ExchangeFuture, Outstanding
 from hardware.simulated.devices.interfaces import AnyDevice
-from hardware.simulated.devices.processor import RELOADING, PartT, Processor
+from hardware.simulated.devices.processor import RELOADING, AnyPart, Processor
 from hardware.simulated.devices.shared_core import UNSHARED, SharedCore
 from hardware.simulated.engine.activity import Activity, Signal, TimedOut
 from hardware.simulated.engine.engine import Engine
@@ -319,7 +319,7 @@ class ExchangeWork(dist.Work):
         block: called with the timeout to wait for the exchange, as the device does.
     """
 
-    def __init__(
+    def __init__[PartT: AnyPart](
         self,
         device: AnyDevice[PartT],
         part: PartT,

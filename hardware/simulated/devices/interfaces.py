@@ -11,7 +11,7 @@ document the methods.
 # ruff: noqa: D102
 
 from collections.abc import Callable, Sequence
-from typing import ClassVar, NoReturn, Protocol, TypeVar
+from typing import ClassVar, NoReturn, Protocol
 
 import torch
 import torch.distributed as dist
@@ -22,11 +22,8 @@ from hardware.simulated.communication.values import Call
 from hardware.simulated.devices.futures import Outstanding
 from hardware.simulated.engine.activity import Signal
 
-Made = TypeVar("Made", covariant=True)
-Taken = TypeVar("Taken", contravariant=True)
 
-
-class AnyPost(Protocol[Made]):
+class AnyPost[Made](Protocol):
     """A posted send or receive."""
 
     @property
@@ -36,7 +33,7 @@ class AnyPost(Protocol[Made]):
     def peer(self) -> int | None: ...
 
 
-class AnyChannel(Protocol[Made]):
+class AnyChannel[Made](Protocol):
     """Matches the calls of the ranks of one group."""
 
     @property
@@ -66,7 +63,7 @@ class AnyChannel(Protocol[Made]):
     ) -> AnyPost[Made]: ...
 
 
-class AnyFabric(Protocol[Made]):
+class AnyFabric[Made](Protocol):
     """Creates the channels of a rank; `Fabric` and `RankFabric` implement it."""
 
     @property
@@ -78,7 +75,7 @@ class AnyFabric(Protocol[Made]):
     def channel(self, key: tuple[str, tuple[int, ...]], rank: int) -> AnyChannel[Made]: ...
 
 
-class AnyDevice(Protocol[Taken]):
+class AnyDevice[Taken](Protocol):
     """Puts the computations and the exchanges of one rank on its timelines."""
 
     streams: ClassVar[bool]

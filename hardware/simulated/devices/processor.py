@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from ctypes import c_double
-from typing import ClassVar, Generic, Protocol, TypeVar
+from typing import ClassVar, Protocol
 
 import torch
 import torch.distributed as dist
@@ -28,10 +28,7 @@ class AnyPart(Protocol):
         """Whether this part is one side of a message, and not a part in a collective."""
 
 
-PartT = TypeVar("PartT", bound=AnyPart)
-
-
-class Processor(ABC, Generic[PartT]):
+class Processor[PartT: AnyPart](ABC):
     """A CPU, which issues and computes on one timeline. `Device` documents the methods."""
 
     streams: ClassVar[bool] = False
@@ -59,7 +56,7 @@ class Processor(ABC, Generic[PartT]):
         self._since_exchange_s.value += seconds
         self._since_collective_s.value += seconds
 
-    def read(self) -> None:
+    def read(self) -> None:  # noqa: B027
         """Do nothing: reading a CPU tensor needs no synchronization."""
 
     def work(
@@ -98,7 +95,7 @@ class Processor(ABC, Generic[PartT]):
         """Return whether a signal has happened by the host's time."""
         return self._timekeeper.poll(signal)
 
-    def synchronize(self) -> None:
+    def synchronize(self) -> None:  # noqa: B027
         """Do nothing: no work is pending."""
 
     def mark(self) -> Signal:
@@ -126,7 +123,7 @@ class Processor(ABC, Generic[PartT]):
         """Record that the core has worked for an exchange. By default that counts as computing."""
         self._record(begin_s, end_s)
 
-    def _record_call(self, part: PartT, call_s: float, skew_s: float) -> None:
+    def _record_call(self, part: PartT, call_s: float, skew_s: float) -> None:  # noqa: B027
         """Record for the timeline how long the call of an exchange took, and the wait for slower ranks after it."""
 
     @abstractmethod

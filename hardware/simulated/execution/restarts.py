@@ -5,12 +5,10 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 from hardware.simulated.execution.simulation import Simulation
 from harness.core.checkpoints.attempt import Attempt, Killed
-
-Machine = TypeVar("Machine")  # the settings of a simulated machine: a `Description` or a subclass
 
 
 @contextmanager
@@ -40,7 +38,7 @@ def kill_at(simulation: Simulation, attempt: Attempt) -> Iterator[None]:
         simulation.failure = Killed()
 
 
-def since(machine: Machine, start_s: float) -> Machine:
+def since[Machine](machine: Machine, start_s: float) -> Machine:
     """Return the machine with the times of its slowdowns and link changes counted from `start_s`."""
     if not start_s:
         return machine

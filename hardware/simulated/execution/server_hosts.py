@@ -2,17 +2,14 @@
 
 import sys
 from dataclasses import replace
-from typing import TypeVar
 
 from hardware.simulated.costs.compute import Compute, Roofline
 from hardware.simulated.devices.mixed import device_of
 from hardware.simulated.execution.description import Description
 from hardware.simulated.network.server_hosts import WithServers
 
-Described = TypeVar("Described", bound=Description)
 
-
-def move_servers(hardware: Described, servers: range, have_own_hosts: bool) -> Described:
+def move_servers[Described: Description](hardware: Described, servers: range, have_own_hosts: bool) -> Described:
     """Return the hardware with these ranks on the CPUs of hosts. Ranks that share memory stay on their machine."""
     if hardware.memory is not None:
         return hardware

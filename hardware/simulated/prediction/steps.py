@@ -57,11 +57,6 @@ class Steps:
         self.begins.append(self.device.mark())
         self.sent.cut()  # closes the log's entry for what was sent before this step
 
-    def after_the_first(self, finish_s: float) -> tuple[float, Split]:
-        """Return when the second step begins (or the only one), and how time was spent from then on."""
-        begin_s = self.begins[min(1, len(self.begins) - 1)].at_s
-        return begin_s, self.split(Window(begin_s, finish_s, steps=0))  # `split` reads only the times
-
     def split(self, window: Window) -> Split:
         """Return how the time of a window was spent."""
         return self.device.account.split(window.end_s).since(self.device.account.split(window.begin_s))

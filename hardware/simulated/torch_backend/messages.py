@@ -14,7 +14,7 @@ from hardware.simulated.communication.sizing import Sizing
 from hardware.simulated.costs.gpu_meter import end_kernel
 from hardware.simulated.devices.background_copies import BackgroundCopies
 from hardware.simulated.devices.interfaces import AnyChannel, AnyDevice
-from hardware.simulated.devices.processor import PartT
+from hardware.simulated.devices.processor import AnyPart
 from hardware.simulated.devices.streams import StreamDevice
 from harness.core.declarations.headers import expects_whole, is_copied_in_background
 
@@ -48,7 +48,9 @@ class Messages:
         timeout_s: the timeout of the group.
     """
 
-    def __init__(self, channel: AnyChannel[PartT], device: AnyDevice[PartT], rank: int, timeout_s: float) -> None:
+    def __init__[PartT: AnyPart](
+        self, channel: AnyChannel[PartT], device: AnyDevice[PartT], rank: int, timeout_s: float
+    ) -> None:
         self._channel = channel
         self._device = device
         self._rank = rank

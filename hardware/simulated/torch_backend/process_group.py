@@ -27,7 +27,7 @@ from hardware.simulated.communication.values import Call, Reduction
 from hardware.simulated.costs.gpu_meter import end_kernel
 from hardware.simulated.devices.device import ConnectionLost, ExchangeTimedOut
 from hardware.simulated.devices.interfaces import AnyChannel, AnyDevice
-from hardware.simulated.devices.processor import PartT
+from hardware.simulated.devices.processor import AnyPart
 from hardware.simulated.torch_backend import arguments
 from hardware.simulated.torch_backend.messages import Messages, Rules
 from hardware.simulated.torch_backend.named_group import NamedGroup
@@ -50,7 +50,7 @@ class SimulatedGroup(NamedGroup):
         direct_pairs: see `Fabric.direct_pairs`.
     """
 
-    def __init__(
+    def __init__[PartT: AnyPart](
         self,
         channel: AnyChannel[PartT],
         device: AnyDevice[PartT],

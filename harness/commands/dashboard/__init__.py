@@ -4,11 +4,7 @@ from argparse import ArgumentParser
 from pathlib import Path
 
 from harness.commands.sweeps.ending import end_runs, find_open_sweeps, review_slurm_jobs
-from harness.commands.workspaces import START_TIME as START_TIME
-from harness.commands.workspaces import dashboard as dashboard
-from harness.commands.workspaces import end_with_workspace as end_with_workspace
-from harness.commands.workspaces import has_tracked_runs
-from harness.commands.workspaces import update_runs as update_runs
+from harness.commands.workspaces import dashboard, has_tracked_runs
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal
 

@@ -121,11 +121,6 @@ def layouts(question: Question) -> Iterator[Layout]:
                 yield Layout(data, tensor, pipeline, size, samples // size, sharding, kind, stages, context, expert)
 
 
-def meshes(question: Question) -> Iterator[tuple[int, int, int]]:
-    """Yield the degrees of data, tensor and pipeline parallelism that layouts have."""
-    return iter(dict.fromkeys(mesh[:3] for mesh in _list_meshes(question)))
-
-
 def _list_meshes(question: Question) -> Iterator[tuple[int, int, int, int, int]]:
     """Yield the degrees of data, tensor, pipeline, context and expert parallelism."""
     gpus = question.gpus

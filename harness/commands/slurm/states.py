@@ -8,7 +8,7 @@ import subprocess
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from harness.errors import UserError
 from harness.terminal.console import Terminal
@@ -20,8 +20,6 @@ LOOKS = 10  # how often a pause checks whether the jobs' files show their end
 _ENDS = {"COMPLETED", "FAILED", "CANCELLED", "TIMEOUT", "OUT_OF_MEMORY"}
 _ENDS |= {"BOOT_FAIL", "DEADLINE", "NODE_FAIL", "PREEMPTED"}
 FORGOTTEN = "no longer in the queue"
-
-Answer = TypeVar("Answer")
 
 
 class NoAnswer(UserError):
@@ -70,7 +68,9 @@ def cancel_jobs(job_ids: Collection[str]) -> None:
         _call("scancel", "--quiet", *job_ids)
 
 
-def keep_asking(ask: Callable[[], Answer], have_ended: Callable[[], bool] = lambda: False) -> Iterator[Answer | None]:
+def keep_asking[Answer](
+    ask: Callable[[], Answer], have_ended: Callable[[], bool] = lambda: False
+) -> Iterator[Answer | None]:
     """Yield the result of `ask` for ever, with growing pauses. While it fails, yield None, and print one note.
 
     Args:

@@ -24,16 +24,17 @@ from harness.compare.reading.run import Run
 from harness.compare.reading.settings import list_shared_versions
 from harness.compare.reading.versions import PROBLEM_CODE, number_versions
 from harness.errors import UserError
-from harness.records.baselines import add_baselines, read_baselines, write_baselines
+from harness.records.baselines import Reference, add_baselines, read_baselines, write_baselines
 from harness.records.index import RunIndex
 from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
 from harness.records.record import BASELINE_JOB_FILE, Record
+from harness.records.speedup import ROLES
 from harness.records.time_scale import AWAITS_BASELINE
 from harness.records.tracking.wandb_baseline import read_info
 from harness.runner.advice.summary import advise_on_speedup_
 from harness.runner.baselines.comparison import find_baselines, summarize_speedups
-from harness.runner.baselines.references import ROLES, Reference, References
+from harness.runner.baselines.references import References
 from harness.runner.baselines.search import ROUNDING
 from harness.runner.baselines.taken_target import take_target
 from harness.runner.build import build_setup

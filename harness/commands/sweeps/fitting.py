@@ -9,7 +9,6 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Generic, TypeVar
 
 from hydra.errors import ConfigCompositionException
 
@@ -17,12 +16,11 @@ from harness.environment.hidden import scrubbed
 from harness.errors import UnknownSetting
 from harness.settings.mistakes import MISTAKES, sentence
 
-Built = TypeVar("Built")
-Attempt = Callable[[Sequence[str], int], Built]
+type Attempt[Built] = Callable[[Sequence[str], int], Built]
 
 
 @dataclass(frozen=True)
-class Fitted(Generic[Built]):
+class Fitted[Built]:
     """One combination of values, without the settings that its options lack.
 
     Args:
@@ -37,7 +35,7 @@ class Fitted(Generic[Built]):
     lacking: Mapping[str, str] = field(default_factory=dict)
 
 
-def fit_settings(
+def fit_settings[Built](
     combinations: Iterable[Sequence[str]], attempt: Attempt[Built], may_omit: bool = True
 ) -> list[Fitted[Built]]:
     """Return the combinations without the settings that their options lack.
@@ -87,7 +85,7 @@ def explain_omissions(combinations: Sequence[Fitted]) -> Iterator[str]:
         yield scrubbed(f"{' and '.join(keys)} {verb} only to {owners}, since the other choices have no such setting")
 
 
-def _try_overrides(overrides: tuple[str, ...], index: int, attempt: Attempt[Built]) -> tuple[Fitted[Built], str]:
+def _try_overrides[Built](overrides: tuple[str, ...], index: int, attempt: Attempt[Built]) -> tuple[Fitted[Built], str]:
     """Return the result of an attempt, and the unknown key at which it has failed, or ""."""
     try:
         return Fitted(overrides, attempt(overrides, index)), ""
@@ -105,7 +103,7 @@ def _find_unknown_key(error: BaseException | None) -> str:
     return match[1] if match and isinstance(error, ConfigCompositionException) else _find_unknown_key(error.__cause__)
 
 
-def _refuse_unused_setting(combinations: list[Fitted[Built]]) -> list[Fitted[Built]]:
+def _refuse_unused_setting[Built](combinations: list[Fitted[Built]]) -> list[Fitted[Built]]:
     """Return the combinations, or only refusals if all that can run lack the same setting."""
     runnable = [fitted for fitted in combinations if not fitted.refusal]
     candidates = runnable or combinations  # if none can run, a setting that all of them lack is still the mistake

@@ -1,7 +1,6 @@
 """Runs many simulated jobs in parallel, for commands that need no folder or log per job."""
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from rich.progress import track
 
@@ -11,12 +10,12 @@ from harness.environment.process_pool import ProcessPool
 from harness.environment.system import allowed_cpus
 from harness.terminal.console import Terminal
 
-Job = TypeVar("Job")
-Result = TypeVar("Result")
 _DIED = "a process of the sweep {}: give it fewer cores, as with `taskset -c 0`, if memory has run out"
 
 
-def in_parallel(function: Callable[[Job], Result], jobs: Sequence[Job], needs_devices: bool = False) -> list[Result]:
+def in_parallel[Job, Result](
+    function: Callable[[Job], Result], jobs: Sequence[Job], needs_devices: bool = False
+) -> list[Result]:
     """Return a function's result for each job, computed by one new process per core, with a progress bar."""
     cores = sorted(allowed_cpus())[: count_usable_cores()]
     context = start_job_server()

@@ -13,14 +13,14 @@ from harness.commands.sweeps.log import LOG
 from harness.commands.workspaces import update_runs
 from harness.compare.ranking.baselines import is_speedup
 from harness.compare.ranking.best_baseline import TUNED
-from harness.compare.ranking.references import ID, own_id
+from harness.compare.ranking.references import own_id
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.run import Run
 from harness.compare.text.sentences import counted
 from harness.errors import UserError
 from harness.records.baselines import BEST, Reference, add_baselines, shrink_curve
 from harness.records.record import BASELINE_JOB_FILE, Record
-from harness.records.time_scale import AWAITS_BASELINE, BEST_FACTOR
+from harness.records.time_scale import AWAITS_BASELINE, BEST_FACTOR, ID
 from harness.runner.resume.lock import has_live_holder
 
 

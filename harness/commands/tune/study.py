@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from itertools import count, groupby
 from pathlib import Path
-from typing import TypeVar
 
 from harness.commands.tune.cases import Row, baselines_of
 from harness.commands.tune.executing import as_overrides
@@ -25,8 +24,6 @@ from harness.tuning.trials import RATE, Result, Search, Settings, Trial, togethe
 
 RETREATS = 2  # the most times that a winner's learning rate is lowered because a fresh seed has missed the target
 OTHER_SEEDS = 100  # added to the seeds whenever the rate is lowered, since the earlier seeds have influenced the choice
-
-_Item = TypeVar("_Item")
 
 
 @dataclass(frozen=True)
@@ -80,7 +77,7 @@ def study(
     return (yield from together([_run_fresh_seeds(row, best, seeds, folder, say) for row, best in finalists]))
 
 
-def grouped(items: Iterable[_Item], key: Callable[[_Item], tuple]) -> list[list[_Item]]:
+def grouped[Item](items: Iterable[Item], key: Callable[[Item], tuple]) -> list[list[Item]]:
     """Group items by `key`, and return the groups sorted by key."""
     return [list(group) for _, group in groupby(sorted(items, key=key), key)]
 

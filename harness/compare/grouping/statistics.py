@@ -16,7 +16,6 @@ from itertools import combinations
 from statistics import fmean, stdev
 
 CONFIDENCE = 0.95
-WIDEST = 4.0  # an interval says little if the ratio of its ends is above this
 MANY = 100  # the cap on the estimated number of missing runs
 
 
@@ -39,11 +38,6 @@ class Interval:
     def is_known(self) -> bool:
         """Whether there were enough runs for an interval."""
         return math.isfinite(self.high)
-
-    @property
-    def is_informative(self) -> bool:
-        """Whether the interval is narrow enough to say much. With two runs it often spans a factor of 100."""
-        return self.high <= WIDEST * self.low
 
 
 @dataclass(frozen=True)

@@ -22,9 +22,8 @@ from harness.compare.reading.labels import drop_settings, shorten_labels
 from harness.compare.reading.options import spell_label
 from harness.compare.reading.settings import HOSTS
 from harness.compare.text.partners import name_algorithm
-from harness.records.colours import USUAL, shade_variants
+from harness.records.colours import shade_variants
 
-PALETTE = tuple(USUAL.values())
 SHAPES = ("circle", "square", "triangle-up", "diamond", "triangle-down", "cross", "star", "x", "pentagon", "hourglass")
 COMPUTING = "#333333"
 COMMUNICATING = "#8C8C8C"

@@ -16,7 +16,7 @@ from harness.compare.plots import captions, facets
 from harness.compare.plots.bars import Bar, draw_paired_bars
 from harness.compare.plots.lines import Line, Plan, draw_ideal, is_spread, plan_lines
 from harness.compare.plots.looks import choose_shape, order_by_settings
-from harness.compare.plots.measures import Measure, Reading, measure_result
+from harness.compare.plots.measures import Measure, Reading
 from harness.compare.plots.panels import join_facets
 from harness.compare.plots.scaling import FITS
 from harness.compare.plots.selection import note_left_out
@@ -46,14 +46,6 @@ Styles = dict[str, dict[str, Any]]  # the colour and the symbol by `Series.pair`
 def numbers(table: Table) -> list[str]:
     """Return the numeric settings that a sweep varies, or that are the only difference between some cells."""
     return [sweep.setting for sweep in find_sweeps(table) if sweep.is_varied]
-
-
-def result_over(table: Table, name: str) -> go.Figure | None:
-    """Plot the ranked time against one of `numbers`; if no run reached the target, plot the target's final metric."""
-    for sweep in find_sweeps(table):
-        if sweep.setting == name:
-            return draw_sweep(table, sweep, measure_result)
-    return None
 
 
 def draw_sweep(table: Table, sweep: Sweep, choose: Choose) -> go.Figure | None:

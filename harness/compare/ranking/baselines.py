@@ -28,16 +28,15 @@ from harness.compare.ranking.best_baseline import (
     is_its_own_measure,
     rate_time,
 )
-from harness.compare.ranking.candidates import FOUND as FOUND
 from harness.compare.ranking.candidates import is_named
-from harness.compare.ranking.references import ID, attach_baselines, own_id
+from harness.compare.ranking.references import attach_baselines, own_id
 from harness.compare.ranking.timings import describe_training, get_command, has_timed_baseline
 from harness.compare.reading.labels import list_common_settings
 from harness.compare.reading.run import Run
 from harness.records.canonical import find_class_name
 from harness.records.metrics import COMMON_KEYS, INTERVAL_KEYS, RANGE_KEYS, TIMING_KEYS, compare_at_common_value
 from harness.records.speedup import Speedup
-from harness.records.time_scale import BEST_FACTOR, OWN_ID
+from harness.records.time_scale import BEST_FACTOR, ID, OWN_ID
 from harness.target import BLEW_UP
 from harness.terminal.caveats import MACHINES, SPEED_CHANGE
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step

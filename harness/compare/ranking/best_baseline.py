@@ -18,7 +18,7 @@ from harness.compare.grouping.cells import Cell, least_disturbed
 from harness.compare.grouping.machines import identify_machine
 from harness.compare.grouping.quantities import quantity, value
 from harness.compare.ranking.candidates import is_named, list_sequential_runs
-from harness.compare.ranking.references import ID, own_id
+from harness.compare.ranking.references import own_id
 from harness.compare.ranking.timings import get_command, has_timed_baseline
 from harness.compare.reading.labels import in_brackets
 from harness.compare.reading.run import Run
@@ -26,6 +26,7 @@ from harness.compare.reading.runs import complete_runs
 from harness.compare.reading.settings import depends_on_length, training
 from harness.compare.reading.versions import number_versions
 from harness.errors import UserError
+from harness.records.time_scale import ID
 from harness.target import Target, is_rough
 
 TUNED = "speedup/baseline_tuned"

@@ -16,9 +16,7 @@ from harness.compare.reading.targets import retargeted
 from harness.errors import UserError
 from harness.records.baselines import find_stored
 from harness.records.record import Record
-from harness.records.time_scale import COMMAND_ID, RECORD_AGE, get_factor
-from harness.records.time_scale import ID as ID
-from harness.records.time_scale import OWN_ID as OWN_ID
+from harness.records.time_scale import COMMAND_ID, ID, OWN_ID, RECORD_AGE, get_factor
 from harness.terminal.speedup import AGE
 
 

@@ -10,7 +10,6 @@ from harness.compare.grouping.cells import Cell
 from harness.compare.ranking.best_baseline import FROM_RECIPE, TUNED
 from harness.compare.ranking.errors import SPEEDUP_NAMES, WHOLLY_MEASURED
 from harness.compare.ranking.lines import EPOCH, TARGET, Line
-from harness.compare.ranking.references import ID
 from harness.compare.ranking.rows import Table
 from harness.compare.reading.labels import format_label, format_value, labelled, list_common_settings
 from harness.compare.reading.run import Run
@@ -23,7 +22,7 @@ from harness.compare.verdict.contests import Contest
 from harness.compare.verdict.duels import is_slowdown
 from harness.compare.verdict.judge import LOST, NOISE, TIED, UNDECIDED
 from harness.records.accuracy import signed
-from harness.records.time_scale import TIMINGS
+from harness.records.time_scale import ID, TIMINGS
 
 STATED = ("learning_rate", "batch_size")  # the baseline's settings that a reader needs even if they are defaults
 

@@ -4,7 +4,6 @@ from collections.abc import Iterator, Sequence
 
 from harness.compare.ranking.best_baseline import Baseline
 from harness.compare.ranking.lines import SCRIPT_STEP, TARGET, Line
-from harness.compare.ranking.references import ID
 from harness.compare.ranking.rows import Table
 from harness.compare.text.caveats import caveats
 from harness.compare.text.conclusion import conclude, conclude_family
@@ -26,6 +25,7 @@ from harness.compare.verdict.decisions import Winner, find_faster_baseline, winn
 from harness.compare.verdict.duels import is_baseline_unranked, judge_speedup
 from harness.compare.verdict.judge import TIED, UNDECIDED
 from harness.compare.verdict.undecided import Undecided
+from harness.records.time_scale import ID
 from harness.target import LOSS
 from harness.terminal.caveats import SPEEDUP, TIME
 

@@ -128,11 +128,6 @@ def describe_unranked_baseline(line: Line) -> str:
     return _ENDS[judge_stopped_baseline(line)]
 
 
-def winner_sentence(won: Winner) -> str:
-    """Return which cell was fastest, and whether that is certain."""
-    return f"fastest {won.first.cell.kind}: {described(won.first.cell)}, {lead_phrase(won)}"
-
-
 def lead_phrase(won: Winner) -> str:
     """Return how far the winner is ahead of the next cell, and whether that is certain."""
     first = won.first.cell

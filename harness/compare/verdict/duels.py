@@ -10,12 +10,12 @@ from harness.compare.grouping.statistics import geometric_mean
 from harness.compare.ranking.baselines import BASELINE_GONE
 from harness.compare.ranking.best_baseline import LIMIT
 from harness.compare.ranking.lines import SPEEDUPS, TARGET, Line
-from harness.compare.ranking.references import ID
 from harness.compare.reading.run import Run
 from harness.compare.verdict.judge import LOST, UNDECIDED, Times, Verdict, judge
 from harness.compare.verdict.undecided import has_stopped_before
 from harness.errors import UserError
 from harness.records.noise import Noise
+from harness.records.time_scale import ID
 from harness.records.trend import Trend, judge_trend
 from harness.target import is_rough
 

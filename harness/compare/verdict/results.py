@@ -74,11 +74,6 @@ class Result:
         return min(judged, key=lambda pair: pair[0])[1] if judged else None
 
     @property
-    def has_stopped_rival(self) -> bool:
-        """Whether a competitor stopped too early, so that only a longer run can decide."""
-        return any(duel.verdict is None for duel in self.duels)
-
-    @property
     def seeds_needed(self) -> int:
         """About how many seeds in all would decide; 0 if the contest is decided, or if seeds would not help.
 

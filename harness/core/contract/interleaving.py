@@ -13,13 +13,12 @@ from dataclasses import dataclass, field, fields
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from harness.errors import UserError
 
 FILE = "interleaving.json"  # the file's name in a run's directory
 CHUNK = 65_536  # how many numbers are converted to JSON at a time
-Number = TypeVar("Number", int, float)
 
 
 @dataclass(frozen=True)
@@ -99,7 +98,7 @@ class Decisions:
         else:
             self._unrecorded[self._kind] = self._unrecorded.get(self._kind, 0) + 1
 
-    def decide(self, by_timing: Number) -> Number:
+    def decide[Number: (int, float)](self, by_timing: Number) -> Number:
         """Record and return the replayed decision, or `by_timing` if nothing is replayed."""
         foreseen = self.take()
         decided = by_timing if foreseen is None else foreseen

@@ -8,10 +8,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import wraps
-from typing import ParamSpec, TypeVar
 
-Arguments = ParamSpec("Arguments")
-Result = TypeVar("Result")
 # The simulator runs each marked call inside the context that its watcher returns for the function's name. That context
 # may yield a function `(name, send)`, which then handles the calls of `call_outside` during the marked call.
 Watcher = Callable[[str], AbstractContextManager[object]]
@@ -25,7 +22,7 @@ class _Thread(threading.local):
 _thread = _Thread()
 
 
-def inner_work(function: Callable[Arguments, Result]) -> Callable[Arguments, Result]:
+def inner_work[**Arguments, Result](function: Callable[Arguments, Result]) -> Callable[Arguments, Result]:
     """Mark a function whose calls all do the same work, such as `backward` or `step`. Marks inside it are ignored."""
 
     @wraps(function)

@@ -10,16 +10,12 @@ The caller promises that a step's passes over micro-batches of one size are equa
 import threading
 from collections.abc import Callable, Hashable, Iterator, Sequence, Sized
 from contextlib import contextmanager
-from typing import TypeVar
-
-Result = TypeVar("Result")
-MicroBatch = TypeVar("MicroBatch", bound=Sized)
 
 
 class StagePasses:
     """Runs the forward and backward passes of one pipeline stage, which interleave. This base class skips none."""
 
-    def run(self, part: str, micro_batch: int, compute: Callable[[], Result]) -> Result:
+    def run[Result](self, part: str, micro_batch: int, compute: Callable[[], Result]) -> Result:
         """Run one part of a pass, and return the result of `compute`, which must consist of new tensors.
 
         Args:
@@ -32,7 +28,9 @@ class StagePasses:
 class Repeats:
     """Decides which of several equal passes are run. This base class runs them all."""
 
-    def passes(self, micro_batches: Sequence[MicroBatch], owner: Hashable, last_differs: bool) -> Iterator[MicroBatch]:
+    def passes[MicroBatch: Sized](
+        self, micro_batches: Sequence[MicroBatch], owner: Hashable, last_differs: bool
+    ) -> Iterator[MicroBatch]:
         """Yield the micro-batches whose passes must be run; see `equal_passes`."""
         return iter(micro_batches)
 
@@ -49,7 +47,7 @@ _EVERYTHING = Repeats()  # runs every pass; a thread uses it outside `decided_by
 _thread = threading.local()
 
 
-def equal_passes(
+def equal_passes[MicroBatch: Sized](
     micro_batches: Sequence[MicroBatch], owner: Hashable, last_differs: bool = False
 ) -> Iterator[MicroBatch]:
     """Yield the micro-batches of a step, for a loop that takes each through a forward and a backward pass.

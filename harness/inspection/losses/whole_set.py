@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence, Sized
 from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 import torch
 
@@ -19,10 +18,8 @@ from harness.inspection.losses.reductions import Reduction, Reductions
 from harness.inspection.losses.sites import Site
 from harness.inspection.losses.terms import LossTerms
 
-Part = TypeVar("Part", bound=Sized)
 
-
-def whole_loss(
+def whole_loss[Part: Sized](
     terms: LossTerms,
     parts: Iterable[Part],
     loss_of: Callable[[Part], torch.Tensor],
@@ -89,7 +86,7 @@ def _get_pooled(terms: LossTerms, pooled: Mapping[Site, float], site: Site) -> f
     return pooled.get(site, 0.0 if terms.site_of(site) else None)  # a sum's term already includes its further chunks
 
 
-def _add_term_by_term(
+def _add_term_by_term[Part: Sized](
     batches: Sequence[Part],
     loss_of: Callable[[Part], torch.Tensor],
     terms: LossTerms,

@@ -35,7 +35,7 @@ class Revision:
 
     Args:
         settings: the W&B settings with which the run is tracked.
-        removed: is ignored, since the run on W&B loses every key that `summary` lacks.
+        summary: the whole summary, since the run on W&B loses every key that it lacks.
         rows: the run's history, with its points against the baseline. Without any rows, W&B keeps those that it has.
         started: when the run began.
         baseline: the full baseline that `summary` names, or None.
@@ -44,7 +44,6 @@ class Revision:
     settings: WandB
     info: RunInfo
     summary: Mapping[str, Any]
-    removed: Sequence[str] = ()
     rows: Sequence[Row] = ()
     started: datetime = field(default_factory=datetime.now)
     baseline: Reference | None = None

@@ -9,7 +9,6 @@ import json
 import logging
 import math
 import os
-import shlex
 import sys
 import threading
 from collections.abc import Iterator, Mapping, Sequence
@@ -299,12 +298,6 @@ def how_to_look(settings: WandB, run: wandb.Run) -> str:
         return str(run.url)
     parts = (*unsent(settings, run.id), Path(run.settings.sync_dir))
     return describe_offline(settings, list(dict.fromkeys(part.absolute() for part in parts)))
-
-
-def sync_command(settings: WandB, run: wandb.Run) -> str:
-    """Return the command that uploads a run, with its offline parts from before it was resumed."""
-    parts = dict.fromkeys(os.path.relpath(str(part)) for part in (*unsent(settings, run.id), run.settings.sync_dir))
-    return f"wandb sync {'' if run.settings.mode == 'offline' else '--include-online '}{shlex.join(parts)}"
 
 
 def reason(error: Exception) -> str:

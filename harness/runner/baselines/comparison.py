@@ -6,13 +6,14 @@ from pathlib import Path
 from typing import Any
 
 from harness.errors import TwinclockError, Unexpected
+from harness.records.baselines import Reference
 from harness.records.index import RunIndex
 from harness.records.metrics import RANGE_KEYS, Summary
 from harness.records.outcome import Outcome
 from harness.records.record import Status
 from harness.records.time_scale import AWAITS_BASELINE, COMMAND_ID
 from harness.runner.baselines.kept import KeptBaselines
-from harness.runner.baselines.references import Reference, References
+from harness.runner.baselines.references import References
 from harness.runner.baselines.retiming import (
     CommandTimings,
     find_short_span,

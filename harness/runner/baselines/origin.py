@@ -13,7 +13,6 @@ from harness.records.index import RunIndex, code_digest, key
 from harness.records.manifest import host, versions
 from harness.records.mixed_loss import describe_mixed_loss
 from harness.records.record import Record
-from harness.runner.baselines.setups import CONSTANT as CONSTANT
 from harness.runner.input_files import collect_dependencies
 from harness.runner.setup import Setup
 from harness.settings.build import class_path

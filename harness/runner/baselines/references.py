@@ -2,10 +2,9 @@
 
 from dataclasses import dataclass
 
-from harness.records.baselines import Reference as Reference
+from harness.records.baselines import Reference
 from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
-from harness.records.speedup import ROLES as ROLES
 from harness.records.speedup import compute_speedups
 from harness.runner.evaluation.missed_target import advise_on_baseline
 from harness.target import Target, in_order

@@ -16,13 +16,15 @@ from pathlib import Path
 
 from harness.environment.claims import claim
 from harness.environment.json_lines import append_line, read_lines
+from harness.records.baselines import Reference
 from harness.records.canonical import to_json
 from harness.records.index import RunIndex
 from harness.records.manifest import new_run_id
 from harness.records.metrics import Summary
 from harness.records.noise import SELF_MARGIN, TIMING_MARGIN, estimate_timing_margin
+from harness.records.speedup import ROLES
 from harness.records.time_scale import MEDIAN, RECORD_AGE, TIMING_FACTOR, TIMINGS
-from harness.runner.baselines.references import ROLES, Reference, References
+from harness.runner.baselines.references import References
 from harness.runner.baselines.repetition import SHORT_S, Span, Timing
 from harness.runner.setup import Setup
 from harness.settings.invocation import BASELINE_PART

@@ -20,17 +20,17 @@ from rich.console import Console
 
 from harness.environment.claims import claim
 from harness.errors import Diverged, TwinclockError, UserError, require
-from harness.records.baselines import shrink_curve
+from harness.records.baselines import Reference, shrink_curve
 from harness.records.index import RunIndex
 from harness.records.metrics import retarget
 from harness.records.mixed_loss import has_same_definition
 from harness.records.outcome import Outcome
 from harness.records.record import Record
-from harness.records.speedup import compute_speedups
+from harness.records.speedup import ROLES, compute_speedups
 from harness.runner.baselines import size
 from harness.runner.baselines.kept import KeptBaselines
 from harness.runner.baselines.origin import Origin, run_key, was_just_measured
-from harness.runner.baselines.references import ROLES, Reference, References
+from harness.runner.baselines.references import References
 from harness.runner.baselines.setups import (
     FOUND,
     keep_one_worker,

@@ -14,7 +14,7 @@ from harness.core.checkpoints.faults import Faults
 from harness.records.outcome import Outcome
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.checks.schedule import schedule_by_samples
-from harness.runner.defaults.baseline import CONSTANT as CONSTANT
+from harness.runner.defaults.baseline import CONSTANT
 from harness.runner.defaults.epochs import count_recipe_epochs
 from harness.runner.defaults.recipe import build_recipe_optimizer, get_recipe, is_same_kind
 from harness.runner.program.evaluation_place import get_metric_schedule

@@ -6,17 +6,16 @@ A tuned baseline is stored in the index under a second key, which omits its lear
 import math
 from dataclasses import replace
 from pathlib import Path
-from typing import TypeVar
 
 from harness.budget import Budget
 from harness.environment.claims import claim
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError, require
+from harness.records.baselines import Reference
 from harness.records.index import RunIndex, key
 from harness.records.record import Record
 from harness.runner.baselines.kept import KeptBaselines
 from harness.runner.baselines.origin import Origin
-from harness.runner.baselines.references import Reference
 from harness.runner.baselines.setups import keep_one_worker, make_matching_baseline
 from harness.runner.baselines.size import why_no_room
 from harness.runner.baselines.training import measure_baseline
@@ -37,8 +36,6 @@ from harness.tuning.trials import BATCH, RATE, Result, Search, Settings, Trial, 
 
 RESERVE = 5.0  # a tuned run with a fresh seed gets this multiple of its trials' epochs
 ROOM = 20.0  # the trials that tune a run's baseline get at most this multiple of the run's epochs
-
-_Found = TypeVar("_Found")
 
 
 def make_baseline_with(setup: Setup, settings: Settings) -> Setup:
@@ -127,7 +124,7 @@ def _enlarge_budget(setup: Setup) -> Setup:
     return replace(setup, settings=replace(setup.settings, budget=Budget(epochs, setup.settings.budget.observations)))
 
 
-def run_baseline_search(search: Search[_Found], setup: Setup, progress: Progress, label: str) -> _Found:
+def run_baseline_search[Found](search: Search[Found], setup: Setup, progress: Progress, label: str) -> Found:
     """Run the trials of a search on a run's sequential baseline, one after the other, and return what it has found."""
     with progress.phase(label, None, of="trials", rate="") as update:
         done = 0

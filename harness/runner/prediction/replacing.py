@@ -1,12 +1,11 @@
 """Derives a list of rules or checks from an ordinary one, so that a new entry there applies to all kinds of runs."""
 
 from collections.abc import Mapping, Sequence
-from typing import TypeVar
-
-Entry = TypeVar("Entry")
 
 
-def replace_entries(entries: Sequence[Entry], replacements: Mapping[Entry, Sequence[Entry]]) -> tuple[Entry, ...]:
+def replace_entries[Entry](
+    entries: Sequence[Entry], replacements: Mapping[Entry, Sequence[Entry]]
+) -> tuple[Entry, ...]:
     """Return the entries with the replacements in their places.
 
     >>> replace_entries("abc", {"a": [], "c": ["c", "d"]})

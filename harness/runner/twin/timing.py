@@ -31,8 +31,9 @@ from harness.problems.dry_runs import dry_run_model
 from harness.records.canonical import digest
 from harness.records.own_steps import OwnStep
 from harness.records.step_history import add_step_times, read_step_times
-from harness.runner.baselines.setups import CONSTANT, keep_one_worker
+from harness.runner.baselines.setups import keep_one_worker
 from harness.runner.building.measured_step import solve_factor
+from harness.runner.defaults.baseline import CONSTANT
 from harness.runner.program.making import make_program
 from harness.runner.program.sparse_tables import find_sparse_tables
 from harness.runner.scaling import Scaling

@@ -4,7 +4,7 @@ The first pass of a step is run, since it gathers parameters and allocates gradi
 The second is run and recorded once, and then played for all others. Inside a pass that is run, blocks are replayed.
 """
 
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence, Sized
 from contextlib import contextmanager
 from typing import Any, override
 
@@ -17,7 +17,7 @@ from hardware.simulated.prediction.replay.kernel_ends import end_before
 from hardware.simulated.prediction.replay.steps import ReplayedSteps
 from hardware.simulated.prediction.replay.tape import Recording, Tape
 from hardware.simulated.prediction.replay.tensors import Like, storage_key
-from harness.core.declarations.repeats import MicroBatch, Repeats, Result, StagePasses
+from harness.core.declarations.repeats import Repeats, StagePasses
 
 
 class ReplayedPasses(Repeats):
@@ -50,7 +50,9 @@ class ReplayedPasses(Repeats):
         self._done = max(self._done, (finished_steps, done_frac))  # progress never goes back
 
     @override
-    def passes(self, micro_batches: Sequence[MicroBatch], owner: Hashable, last_differs: bool) -> Iterator[MicroBatch]:
+    def passes[MicroBatch: Sized](
+        self, micro_batches: Sequence[MicroBatch], owner: Hashable, last_differs: bool
+    ) -> Iterator[MicroBatch]:
         for number, micro_batch in enumerate(micro_batches):
             key = owner, len(micro_batch)
             self.advance(number / len(micro_batches))
@@ -109,14 +111,14 @@ class _ReplayedStage(StagePasses):
         self._replayed: dict[int, bool] = {}  # by micro-batch: its forward part decides whether all parts are replayed
 
     @override
-    def run(self, part: str, micro_batch: int, compute: Callable[[], Result]) -> Result:
+    def run[Result](self, part: str, micro_batch: int, compute: Callable[[], Result]) -> Result:
         result = self._run(part, micro_batch, compute)
         is_backward = part not in ("forward", "loss")
         if is_backward and micro_batch == self._count - 1:  # the gradients are complete, so classify the memory
             self._passes.player.device.memory.sort(self._passes.blocks.modules)
         return result
 
-    def _run(self, part: str, micro_batch: int, compute: Callable[[], Result]) -> Result:
+    def _run[Result](self, part: str, micro_batch: int, compute: Callable[[], Result]) -> Result:
         """Run a part of the first micro-batch, record it in the second, and play it in later ones if possible."""
         passes = self._passes
         may_replay = passes.blocks.replays and micro_batch > 0
@@ -137,7 +139,7 @@ class _ReplayedStage(StagePasses):
                 return self._record(part, compute)
             return _compute_and_end_kernel(compute)
 
-    def _record(self, part: str, compute: Callable[[], Result]) -> Result:
+    def _record[Result](self, part: str, compute: Callable[[], Result]) -> Result:
         with self._passes.recording() as recording:
             result = _compute_and_end_kernel(compute)
             described = _describe_tensors(result, recording)
@@ -162,7 +164,7 @@ class _ReplayedStage(StagePasses):
         return make_tensors(described_result)
 
 
-def _compute_and_end_kernel(compute: Callable[[], Result]) -> Result:
+def _compute_and_end_kernel[Result](compute: Callable[[], Result]) -> Result:
     result = compute()
     end_before(result)
     return result

@@ -1,7 +1,6 @@
 """Checks between a worker's batches that a user's model behaves as it did in its dry runs."""
 
 from collections.abc import Iterator
-from typing import TypeVar
 from zlib import crc32
 
 from torch import nn
@@ -15,8 +14,6 @@ from harness.state.buffers import checksum
 from harness.state.building import changed_buffers
 from harness.state.parameters import trainable
 from harness.state.watched_parameters import WatchedParameters
-
-Batch = TypeVar("Batch")
 
 # The run's counter "paths" packs two sums into one atomic number: (sum of weighted hashes) * _WORKERS + ended workers.
 _WORKERS = 2**20  # more than any number of workers
@@ -55,7 +52,7 @@ class ModelWatch:
         """Stop checking the model, since the algorithm handles its parameters itself."""
         self.is_on = False
 
-    def around(self, batches: Iterator[Batch]) -> Iterator[Batch]:
+    def around[Batch](self, batches: Iterator[Batch]) -> Iterator[Batch]:
         """Return an iterator over `batches` that checks the model after each batch."""
         return self._check_after_each(batches) if self.is_on else batches
 
@@ -114,7 +111,7 @@ class ModelWatch:
             fix = "use one path on all ranks, or use algorithm=ddp"
             raise UserError(f"{cause}, and FSDP has mixed up their shards: {fix}")
 
-    def _check_after_each(self, batches: Iterator[Batch]) -> Iterator[Batch]:
+    def _check_after_each[Batch](self, batches: Iterator[Batch]) -> Iterator[Batch]:
         has_begun = False
         for batch in batches:
             if not has_begun:  # not earlier, since a checkpoint must be loaded first

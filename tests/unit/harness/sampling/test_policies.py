@@ -10,7 +10,7 @@ from harness.core.program.program import Program
 from harness.core.worker import Worker
 from harness.errors import UserError
 from harness.kernels.row_data import RowData
-from harness.runner.baselines.setups import CONSTANT
+from harness.runner.defaults.baseline import CONSTANT
 from harness.sampling.policies import Partitioned, Replicated, ReplicatedPerNode, ShardedPerNode
 from tests.support.toys import ToyKernel
 

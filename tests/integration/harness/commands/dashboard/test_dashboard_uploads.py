@@ -8,7 +8,7 @@ from commands import ROOT, Python
 from trained_runs import write_sweep
 from wandb_server import ENTITY, count_rows, environment, list_ids, serving
 
-from harness.commands.dashboard import dashboard, update_runs
+from harness.commands.workspaces import dashboard, update_runs
 from harness.records.record import Record
 from harness.records.tracking import WandB, wandb_destination
 from harness.records.tracking.wandb_baseline import read_info

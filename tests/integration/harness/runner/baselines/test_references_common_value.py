@@ -8,8 +8,8 @@ from rich.console import Console
 
 from harness.compare.ranking.baselines import shared
 from harness.compare.reading.runs import read_runs
+from harness.records.baselines import Reference
 from harness.records.metrics import compare_at_common_value
-from harness.runner.baselines.references import Reference
 from harness.runner.identity import describe_run
 from harness.runner.run import execute_and_record
 from harness.target import Target

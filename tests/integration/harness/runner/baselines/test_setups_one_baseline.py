@@ -13,9 +13,10 @@ from algorithms.sgd import SGD
 from harness.records.index import RunIndex
 from harness.runner.baselines.origin import run_key
 from harness.runner.baselines.search import find_references
-from harness.runner.baselines.setups import CONSTANT, keep_one_worker, make_baseline, make_matching_baseline
+from harness.runner.baselines.setups import keep_one_worker, make_baseline, make_matching_baseline
 from harness.runner.baselines.size import keep_first_steps
 from harness.runner.build import build_setup
+from harness.runner.defaults.baseline import CONSTANT
 from harness.runner.identity import describe_run
 from harness.runner.run import execute_and_record
 from harness.settings.composing import composed

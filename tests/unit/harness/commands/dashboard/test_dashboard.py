@@ -11,8 +11,8 @@ from run_folders import write_run, write_twins
 from trained_runs import curve, write_baseline, write_sweep, write_trained
 from wandb_files import read_offline
 
-from harness.commands.dashboard import dashboard, end_with_workspace
 from harness.commands.sweeps.ending import conclude
+from harness.commands.workspaces import dashboard, end_with_workspace
 from harness.compare.plots.catalogue import drawn
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs

@@ -8,7 +8,7 @@ import pytest
 from trained_runs import curve, write_baseline, write_trained
 from workspace_keys import check_workspace, list_panels, read_offline_runs, select_runs
 
-from harness.commands.dashboard import dashboard, update_runs
+from harness.commands.workspaces import dashboard, update_runs
 from harness.records.colours import colour_algorithm
 from harness.records.record import Record
 from harness.records.speedup_curves import EFFICIENCY, SPEEDUP

@@ -11,9 +11,10 @@ from hardware.real.cores import cuda
 from hardware.real.gpus import Gpus
 from hardware.real.world.world import assume_world
 from harness.commands.sweeps.baseline_jobs import _find_difference, _find_runs_world
+from harness.records.baselines import Reference
 from harness.records.index import RunIndex
 from harness.records.record import Record
-from harness.runner.baselines.references import Reference, References
+from harness.runner.baselines.references import References
 from harness.settings.invocation import Invocation
 
 

@@ -10,11 +10,13 @@ from run_folders import write_run
 
 from algorithms.parts.optimizers.built_in import PlainSGD
 from algorithms.sgd import SGD
+from harness.records.baselines import Reference
 from harness.records.record import Record
 from harness.runner.baselines.origin import run_key
-from harness.runner.baselines.references import Reference, References
+from harness.runner.baselines.references import References
 from harness.runner.baselines.search import confirm_references, find_references
-from harness.runner.baselines.setups import CONSTANT, make_baseline, make_sequential
+from harness.runner.baselines.setups import make_baseline, make_sequential
+from harness.runner.defaults.baseline import CONSTANT
 from harness.settings.build import build
 
 SMALL = ["hardware=sim_numa2", "problem=least_squares", "tracking=none"]
