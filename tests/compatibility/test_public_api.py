@@ -1,15 +1,45 @@
-"""The public interface is what `public_api.txt` lists, and it only grows."""
+"""The public interface is what `public_api.txt` lists, and a removal needs an upgrade step."""
 
 import inspect
 import re
 import subprocess
+from inspect import Parameter
 
 import pytest
 from commands import ROOT
 from public_api import LISTED, describe_name, find_name, read_lines
-from released import accepts_calls_of
 
 import twinclock
+
+BY_POSITION = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+BY_KEYWORD = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+
+
+def accepts_calls_of(new, old):
+    """Return whether every call that fits `old` fits `new`, with each argument reaching the parameter of its name."""
+    before = list(old.parameters.values())
+    now = list(new.parameters.values())
+    kinds = {each.kind for each in now}
+    if {each.kind for each in before} & {Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD} - kinds:
+        return False
+    positions = [each for each in before if each.kind in BY_POSITION]
+    places = [each for each in now if each.kind in BY_POSITION]
+    if len(places) > len(positions) and any(each.kind is Parameter.VAR_POSITIONAL for each in before):
+        return False
+    named = [each for each in before if each.kind in BY_KEYWORD and not each.name.startswith("_")]
+    if any(was in named and was.name != place.name for was, place in zip(positions, places, strict=False)):
+        return False
+    given = [each for each in before if each.kind in (*BY_POSITION, *BY_KEYWORD)]
+    required = [each for each in given if each.default is Parameter.empty]
+    unnamed = max((index for index, each in enumerate(positions, 1) if each not in named), default=0)
+    try:
+        for passed in (given, required):
+            for count in (len(positions), unnamed):
+                leading = [each for each in passed if each in positions[:count]]
+                new.bind(*leading, **{each.name: None for each in passed[len(leading) :]})
+    except TypeError:
+        return False
+    return True
 
 
 def parse_signature(line):
@@ -37,6 +67,27 @@ def test_only_an_addition_keeps_a_promise(today):
     assert not keeps_promise("f(a, b=1)", today)
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "fits"),
+    [
+        ("f(a, b=0)", "f(a, b=0, c=0, *, d=0)", True),
+        ("f(a, *, b)", "f(a, b)", True),
+        ("f(a, /)", "f(b)", True),
+        ("f(a, b)", "f(b, a)", False),
+        ("f(a, b=0)", "f(a, c=0, b=0)", False),
+        ("f(a, b=0)", "f(a, b)", False),
+        ("f(a, b=0)", "f(a)", False),
+        ("f(a, b)", "f(a, *, b)", False),
+        ("f(a)", "f(a, /)", False),
+        ("f(a)", "f(a, *, b)", False),
+        ("f(*more)", "f(a=0, *more)", False),
+        ("f(**options)", "f(a=0)", False),
+    ],
+)
+def test_the_check_of_signatures_allows_only_additions(old, new, fits):
+    assert accepts_calls_of(parse_signature(new), parse_signature(old)) == fits
+
+
 def test_the_file_lists_the_names_of_the_module():
     assert {re.match(r"\w+", line)[0] for line in read_lines()} == set(twinclock.__all__)
 
@@ -48,8 +99,30 @@ def test_the_file_lists_all_that_a_subclass_must_define():
             assert f"{name}.{member}" in listed
 
 
+def find_unexplained(committed, listed, manual):
+    """Return the committed lines that no listed line honours, and whose name the manual does not give as code."""
+    today = {re.match(r"[\w.]+\(?", line)[0]: line for line in listed}
+    unexplained = []
+    for line in committed:
+        start = re.match(r"[\w.]+\(?", line)[0]
+        is_kept = start in today and keeps_promise(line, today[start])
+        if not is_kept and not re.search(rf"`(twinclock\.)?{re.escape(start.rstrip('('))}[`(]", manual):
+            unexplained.append(line)
+    return unexplained
+
+
+def test_only_an_upgrade_step_that_names_it_explains_a_removal():
+    committed = ["A.f(a)", "A.g(a)", "A.h(a)", "A.n = 1"]
+    listed = ["A.f(a, b=1)", "A.g(b)", "A.n = 2"]
+    assert find_unexplained(committed, listed, "Call `A.hide`.") == committed[1:]
+    assert find_unexplained(committed, listed, "Change `A.g(a)`, `twinclock.A.h` and `A.n`.") == []
+
+
 @pytest.mark.skipif(not (ROOT / ".git").exists(), reason="needs the history of a clone")
-def test_no_committed_line_was_changed_or_deleted():
+def test_a_removal_has_an_upgrade_step():
     command = ["git", "-c", "safe.directory=*", "log", "--no-color", "--patch", "--format=", "--", LISTED]
     history = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    assert set(re.findall(r"^\+(\w.*)", history, re.M)) <= set(read_lines())
+    pages = [ROOT / "CHANGELOG.md", *ROOT.glob("docs/upgrading*.md")]
+    manual = "".join(page.read_text() for page in pages)
+    unexplained = find_unexplained(re.findall(r"^\+(\w.*)", history, re.M), read_lines(), manual)
+    assert not unexplained, "say in CHANGELOG.md or docs/upgrading.md what replaces these"

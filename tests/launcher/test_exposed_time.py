@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from commands import python
 
-from harness.deprecated.launch_command import main
+from harness.commands.launch.command import main
 
 
 @pytest.mark.linux("the name of the loopback interface")

@@ -9,7 +9,7 @@ import torch
 from extras import needs
 
 from hardware.launcher.simulated.cuda import library
-from harness.deprecated.launch_command import main
+from harness.commands.launch.command import main
 
 PROGRAMS = Path(__file__).parent / "gpus"
 pytestmark = [

@@ -2,7 +2,7 @@
 
 import pytest
 
-from harness.deprecated.launch_command import main
+from harness.commands.launch.command import main
 
 pytestmark = pytest.mark.linux("the launcher")
 

@@ -16,7 +16,7 @@ from patience import PATIENCE_S, wait_for
 
 from hardware.launcher.common.guard import children
 from hardware.launcher.simulated.ranks import arena, huge_pages, wire
-from harness.deprecated.launch_command import main
+from harness.commands.launch.command import main
 from harness.environment.processes import has_ended
 from harness.settings.build import build
 from harness.settings.composing import composed
@@ -189,7 +189,7 @@ WORKING = """
 def test_no_process_outlives_the_launcher(tmp_path, ends, status):
     path = tmp_path / "script.py"
     path.write_text(dedent(WORKING))
-    command = ["-m", "hardware.simulated.launch", "--num-workers", "2", "--log-rank", "all"]
+    command = ["-m", "harness.commands.launch", "--num-workers", "2", "--log-rank", "all"]
     with Python([*command, "tracking=none", path]) as launcher:
         ranks = [int(launcher.stdout.readline().split()[2]) for _ in range(2)]
         assert "begun" in launcher.stdout.readline()
@@ -230,7 +230,7 @@ def test_a_rank_ends_as_python_does(launch, tmp_path):
 def test_pdb_stops_in_the_rank_that_is_shown(tmp_path):
     path = tmp_path / "script.py"
     path.write_text("import os\nrank = int(os.environ['RANK'])\nbreakpoint()\nprint('after', rank)\n")
-    command = ["-m", "hardware.simulated.launch", "--num-workers", "2", "--log-rank", "1"]
+    command = ["-m", "harness.commands.launch", "--num-workers", "2", "--log-rank", "1"]
     with Python([*command, "tracking=none", path], stdin=subprocess.PIPE) as launcher:
         printed, errors = launcher.communicate("p rank + 41\nrank = 7\nc\n", PATIENCE_S)
     assert launcher.returncode == 0, errors

@@ -177,7 +177,7 @@ def test_real_ranks_restart_and_their_failure_is_named(launch):
 def test_an_interrupted_real_run_keeps_its_steps(tmp_path):
     steps = "o = torch.optim.SGD([torch.ones(1)]); o.step(); o.step()"
     (tmp_path / "train.py").write_text(f"import time, torch; {steps}; print('begun'); time.sleep(600)")
-    command = ["-m", "harness.scripts", "--hardware", "cpu", "--standalone", "tracking=files", "train.py"]
+    command = ["-m", "harness.commands.launch", "--hardware", "cpu", "--standalone", "tracking=files", "train.py"]
     with Python(command, cwd=tmp_path, env=os.environ) as process:
         assert process.stdout.readline() == "[rank0] begun\n"
         process.send_signal(signal.SIGINT)

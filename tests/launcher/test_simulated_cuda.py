@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from commands import module
 
-from harness.deprecated.launch_command import main
+from harness.commands.launch.command import main
 
 CHECKS = Path(__file__).parent / "checks"
 OPTIONS = {  # script -> its ranks, and settings of sim_dgx

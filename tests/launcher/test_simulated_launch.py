@@ -23,7 +23,7 @@ from torch.distributed import distributed_c10d as c10d
 from hardware.simulated.devices.account import Account
 from hardware.simulated.execution import timeline
 from hardware.timeline import Exchanged
-from harness.deprecated.launch_command import main
+from harness.commands.launch.command import main
 from harness.settings.folders import CONF
 
 pytestmark = pytest.mark.linux("the launcher")
@@ -503,7 +503,7 @@ def test_a_loop_that_sleeps_can_be_interrupted(script):
             time.sleep(0.01)
         dist.barrier()
     """)
-    command = ["-m", "hardware.simulated.launch", "--num-workers", "2", "tracking=none", path]
+    command = ["-m", "harness.commands.launch", "--num-workers", "2", "tracking=none", path]
     with Python(command) as process:
         assert process.stdout.readline() == "[rank0] begun\n"
         process.send_signal(signal.SIGINT)
@@ -513,7 +513,7 @@ def test_a_loop_that_sleeps_can_be_interrupted(script):
 
 def test_a_closed_output_pipe_ends_the_run(script):
     path = script("for number in range(100_000): print(number, flush=True)")
-    command = ["-m", "hardware.simulated.launch", "--num-workers", "2", "tracking=none", path]
+    command = ["-m", "harness.commands.launch", "--num-workers", "2", "tracking=none", path]
     buffered = {**os.environ, "PYTHONUNBUFFERED": ""}  # so that something is left to be written at the end
     with Python(command, env=buffered) as process:
         assert process.stdout.readline() == "[rank0] 0\n"
@@ -532,7 +532,7 @@ def test_stdout_and_stderr_behave_as_scripts_expect(script):
             sys.stdout.write(f"\\rstep {step}")
         print("\\nend\\r\\n", sys.stdout.errors, sys.stdout.isatty(), sep="")
     """)
-    command = ["-m", "hardware.simulated.launch", "--num-workers", "1", "tracking=none", path]
+    command = ["-m", "harness.commands.launch", "--num-workers", "1", "tracking=none", path]
     with Python(command) as process:
         shown = process.stdout.buffer.read()
         assert process.wait() == 0
@@ -994,7 +994,7 @@ def test_a_full_disk_loses_the_timeline_alone(script, capsys, tmp_path):
 
 @pytest.mark.slow
 def test_help_does_not_import_torch():
-    code = "import sys, harness.deprecated.launch_command; sys.exit('torch' in sys.modules)"
+    code = "import sys, harness.commands.launch.command; sys.exit('torch' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True)
 
 

@@ -64,13 +64,13 @@ def test_the_top_level_of_the_wheel_has_only_our_own_names(twinclock):
     assert "twinclock_source/hardware/launcher/simulated/cuda/native/call.h" in names
 
 
-def test_the_start_of_python_imports_nothing_for_twinclock_and_old_imports_work(twinclock, tmp_path):
+def test_the_start_of_python_imports_nothing_for_twinclock_and_its_packages_import(twinclock, tmp_path):
     def imported(code):
         command = [twinclock.bin / "python", "-I", "-c", f"import sys; {code}; print(*sys.modules)"]
         return set(subprocess.check_output(command, cwd=tmp_path, text=True).split())
 
     assert not {name for name in imported("pass") if name.startswith(("twinclock", "importlib", "pathlib"))}
-    assert "harness.settings.folders" in imported("import harness.folders, conf, experiments.sweeping")
+    assert "harness.settings.folders" in imported("import harness.settings.folders, conf, experiments.sweeping")
 
 
 @pytest.mark.slow

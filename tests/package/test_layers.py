@@ -11,7 +11,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 FLOOR = ("environment", "state", "inspection", "kernels", "data_files", "problems", "sampling", "core")
 BETWEEN = ("terminal", "records", "settings", "calibration", "tuning", "runner", "compare")
-ROOF = ("commands", "api", "deprecated")
+ROOF = ("commands", "api")
 HARNESS = (*FLOOR, *BETWEEN, *ROOF)  # each folder imports only from those before it
 CORE = (
     "measuring",
@@ -46,11 +46,6 @@ FORBIDDEN = {  # package -> what of this project it may not import
     "twinclock_imports": ("algorithms", "hardware", "harness", "experiments"),
 }
 FOR_TYPES = {"harness/core/program/program.py": ["algorithms.base.Algorithm"]}  # what only type checkers import upwards
-INTO_DEPRECATED = {  # the three places at which live code enters harness/deprecated, and the module that each uses
-    "twinclock_imports/shared_names.py": "harness.deprecated.old_names",  # an old name is looked up
-    "harness/rules.py": "harness.deprecated.subclasses",  # a subclass defines an old hook
-    "harness/records/canonical.py": "harness.deprecated.manifests",  # a stored run is compared
-}
 ASK_FOR_FAKE_TENSORS = (
     "harness/core/program/program.py",  # a prediction needs no warm-up and no loaders
     "harness/core/worker/__init__.py",  # it chooses the worker's parts
@@ -76,10 +71,7 @@ def parsed(path):
 
 @functools.cache
 def imports(path, for_types=True):
-    """Return what a file imports, also inside functions, except for its entry in `INTO_DEPRECATED`.
-
-    `for_types` includes what only type checkers import.
-    """
+    """Return what a file imports, also inside functions. `for_types` includes what only type checkers import."""
     found, nodes = [], [parsed(path)]
     for node in nodes:
         if isinstance(node, ast.Import):
@@ -88,8 +80,7 @@ def imports(path, for_types=True):
             found += [f"{node.module}.{alias.name}" for alias in node.names]
         elif for_types or not (isinstance(node, ast.If) and getattr(node.test, "id", "") == "TYPE_CHECKING"):
             nodes += (each for each in ast.iter_child_nodes(node) if not isinstance(each, ast.expr))
-    entry = INTO_DEPRECATED.get(path.relative_to(ROOT).as_posix(), "")
-    return [module for module in found if not within(module, [entry])]
+    return found
 
 
 def sources(package):
@@ -103,8 +94,6 @@ def within(module, names):
 @pytest.mark.parametrize("package", FORBIDDEN)
 def test_layer_imports_nothing_above_it(package):
     for path in sources(package):
-        if path.is_relative_to(ROOT / "harness/deprecated"):  # it has the old interfaces of the experiments too
-            continue
         allowed = FOR_TYPES.get(path.relative_to(ROOT).as_posix(), [])
         assert [module for module in imports(path) if within(module, FORBIDDEN[package])] in ([], allowed), path
 
@@ -182,9 +171,7 @@ def test_an_ordinary_run_imports_no_optional_part_of_the_hardware():
     for package in ("algorithms", "hardware", "harness"):
         for path in sources(package):
             name = ".".join(path.relative_to(ROOT).with_suffix("").parts)
-            if path != chooser and not within(
-                name, [*OPTIONAL, *commands, "harness.commands.sweeps.taped_job", "harness.deprecated"]
-            ):
+            if path != chooser and not within(name, [*OPTIONAL, *commands, "harness.commands.sweeps.taped_job"]):
                 assert not [module for module in imports(path) if within(module, [*OPTIONAL, *commands])], path
     at_import = [node.module for node in parsed(chooser).body if isinstance(node, ast.ImportFrom)]
     assert not [module for module in at_import if within(module, OPTIONAL)]
@@ -204,18 +191,6 @@ def test_no_part_imports_an_algorithm():
 def test_the_basic_algorithms_import_only_public_names(name):
     internal = ["algorithms", "hardware", "harness", "twinclock_imports"]
     assert not [module for module in imports(ROOT / f"algorithms/{name}.py") if within(module, internal)]
-
-
-def test_live_code_enters_the_deprecated_folder_at_three_places():
-    """The text is searched, so that `import_module` counts too."""
-    live = ("algorithms", "hardware", "harness", "hydra_plugins", "twinclock_imports", "twinclock.py", "run.py")
-    paths = {path for package in live for path in sources(package)} - set(sources("harness/deprecated"))
-    found = {
-        (path.relative_to(ROOT).as_posix(), module)
-        for path in paths
-        for module in re.findall(r"harness(?:\.| import )deprecated[.\w]*", path.read_text())
-    }
-    assert found == set(INTO_DEPRECATED.items())
 
 
 def test_one_module_reads_the_global_configuration_of_hydra():

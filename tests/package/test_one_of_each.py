@@ -24,10 +24,9 @@ ASSIGNMENT = re.compile(r"\n *(?:(?!self\.)(\w+\.[\w.]+)(?:, [\w.]+)* = |setattr
 
 @functools.cache
 def read_sources():
-    """Return the live code by its path. Deprecated code stays as it was released."""
-    old = ROOT / "harness/deprecated"
+    """Return the code by its path."""
     paths = [path for package in PACKAGES for path in (ROOT / package).rglob("*.py")]
-    return {path.relative_to(ROOT).as_posix(): path.read_text() for path in paths if old not in path.parents}
+    return {path.relative_to(ROOT).as_posix(): path.read_text() for path in paths}
 
 
 def find_assignments_to_libraries(source):

@@ -42,7 +42,7 @@ def test_a_script_without_twinclock_gets_its_own_packages_and_nothing_else(tmp_p
     names = (*PACKAGES, "conf")
     files = {f"{name}/{file}.py": "own = True" for name in names for file in ["base", *["__init__"] * init]}
     code = "".join(f"import {name}.base; print({name}.base.own)\n" for name in names)
-    code += "from importlib.util import find_spec; print(find_spec('algorithms.sgd'), find_spec('harness.record'))"
+    code += "from importlib.util import find_spec; print(find_spec('algorithms.sgd'), find_spec('harness.records'))"
     assert script(tmp_path, files, code) == ["True"] * len(names) + ["None", "None"]
 
 
@@ -71,7 +71,7 @@ def test_a_users_package_and_ours_of_the_same_name_import_once_in_either_order(t
     assert script(tmp_path, files, code) == ["init", "mine", "1", "True", str(tmp_path / "harness/__init__.py")]
 
 
-def test_a_users_module_wins_over_an_old_module_name_of_ours(tmp_path):
+def test_a_users_modules_and_folders_import_from_a_package_that_we_have_claimed(tmp_path):
     code = "import twinclock; twinclock.require; from harness.data import own; from harness.models.net import net"
     files = {"harness/data.py": "own = 1", "harness/models/net.py": "net = 2"}
     assert script(tmp_path, files, code + "; print(own, net)") == ["1", "2"]
@@ -132,7 +132,9 @@ def test_a_baseline_runs_again_when_code_in_a_user_package_named_like_ours_chang
 
 def launched(folder, files, hardware):
     write(folder, files)
-    return module("harness.scripts", "--hardware", hardware, "--num-workers", "1", "tracking=none", folder / "train.py")
+    return module(
+        "twinclock", "launch", "--hardware", hardware, "--num-workers", "1", "tracking=none", folder / "train.py"
+    )
 
 
 @pytest.mark.slow(except_for=["sim_ethernet"])

@@ -37,6 +37,5 @@ def test_vague_variables_are_told_from_promised_names():
 def test_no_variable_is_named_each_found_or_own(package):
     places = []
     for path in (ROOT / package).rglob("*.py"):
-        if not path.is_relative_to(ROOT / "harness/deprecated"):  # it stays as it was released
-            places += [f"{path}:{line}" for line in find_vague_variables(path.read_text())]
+        places += [f"{path}:{line}" for line in find_vague_variables(path.read_text())]
     assert not places, "name these variables after what they hold"

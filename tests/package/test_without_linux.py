@@ -12,7 +12,7 @@ from commands import ROOT, WITHOUT_LINUX
 from composed import setup
 from patience import PATIENCE_S, started, wait_for
 
-from harness.deprecated.launch_command import main as launch
+from harness.commands.launch.command import main as launch
 from harness.environment.processes import has_ended
 from harness.environment.system import OFF_LINUX
 from harness.errors import UserError
@@ -69,8 +69,8 @@ def test_a_sample_of_make_test_passes_or_skips_with_a_reason(tmp_path):
 
 @pytest.mark.slow
 def test_a_simulated_sweep_runs_and_is_compared(tmp_path):
-    sweep = ["algorithm=hogwild,my_local_sgd,parameter_server", "hardware=sim_numa2", "hardware.num_workers=2"]
-    run = ["run.py", "--config-dir", "tests/compatibility/written_before", "-m", *sweep, *SMALL, f"runs_dir={tmp_path}"]
+    sweep = ["algorithm=hogwild,local_sgd,parameter_server", "hardware=sim_numa2", "hardware.num_workers=2"]
+    run = ["run.py", "-m", *sweep, *SMALL, f"runs_dir={tmp_path}"]
     for arguments in (run, ["-m", "harness.compare", tmp_path]):
         assert "parameter_server" in run_as_on_macos(*arguments)
 

@@ -3,6 +3,14 @@
 from functools import singledispatch
 
 import torch
+from traffic import (
+    bytes_handed_on,
+    bytes_of_batch,
+    bytes_of_gradients,
+    bytes_of_mean,
+    holders,
+    messages_per_step,
+)
 
 from algorithms.async_diloco import AsyncDiLoCo
 from algorithms.choco import ChocoSGD
@@ -25,14 +33,6 @@ from algorithms.streaming_diloco import StreamingDiLoCo
 from algorithms.tensor_parallel import TensorParallel
 from algorithms.zero1 import Zero1
 from algorithms.zero1_plain import PlainZero1
-from traffic import (
-    bytes_handed_on,
-    bytes_of_batch,
-    bytes_of_gradients,
-    bytes_of_mean,
-    holders,
-    messages_per_step,
-)
 from harness.problems.outline import shapes_of
 from harness.sampling.splits import IID
 

@@ -4,16 +4,19 @@
 `Line()` is the constructor of `Line`.
 """
 
+import dataclasses
+import dis
 import inspect
 import re
 import sys
+from functools import cache
 from pathlib import Path
-
-from released import OF_INSTANCE, _find_member, _type_of_member
+from typing import get_type_hints
 
 import twinclock
 
 LISTED = Path(__file__).parents[1] / "compatibility/public_api.txt"
+OF_INSTANCE = object()  # stands for an attribute that only instances have
 
 
 def read_lines():
@@ -42,6 +45,37 @@ def describe_name(name):
         text = str(inspect.Signature([_simplify_parameter(each) for each in parameters]))
         return name.removesuffix("()") + text.replace("Ellipsis", "...")
     return f"{name} = {found!r}" if _is_plain(found) else name
+
+
+@cache
+def _instance_attributes(cls):
+    """Return the attributes that the methods of a class assign."""
+    names = set()
+    for base in cls.__mro__:
+        for method in filter(inspect.isfunction, vars(base).values()):
+            steps = dis.get_instructions(inspect.unwrap(method))
+            names |= {step.argval for step in steps if step.opname == "STORE_ATTR"}
+    return names
+
+
+def _find_member(cls, name):
+    """Return a member of a class, and whether a call passes the instance to it."""
+    stored = inspect.getattr_static(cls, name, OF_INSTANCE)
+    if name in getattr(cls, "__dataclass_fields__", ()) and name in {each.name for each in dataclasses.fields(cls)}:
+        return OF_INSTANCE, False
+    if stored is OF_INSTANCE:
+        if name in _instance_attributes(cls):
+            return OF_INSTANCE, False
+        raise AttributeError(name)
+    found = getattr(cls, name)
+    return found, hasattr(found, "__get__") and not inspect.ismethod(found) and not isinstance(stored, staticmethod)
+
+
+@cache
+def _type_of_member(cls, name):
+    """Return the class of an attribute, from the line that creates it or from its annotation."""
+    made = re.search(rf"self\.{name} = ([A-Z]\w+)\(", inspect.getsource(cls))
+    return getattr(sys.modules[cls.__module__], made[1]) if made else get_type_hints(cls)[name]
 
 
 def _is_plain(value):

@@ -1,6 +1,6 @@
-"""Closed forms of the bytes that algorithms send, for the `bytes_per_update` hook of earlier versions.
+"""Closed forms of the bytes that algorithms send, from which `closed_forms.py` sums those of an update.
 
-The tests compare runs with them. With tensor parallelism, T workers together send for an activation of n bytes
+With tensor parallelism, T workers together send for an activation of n bytes
 
     T n       to an all-reduce: after a row-parallel layer, and in the backward pass before a column-parallel one
     n         to an all-gather, and T n to a reduce-scatter: both with sequence parallelism, one in each pass
@@ -27,11 +27,11 @@ from algorithms.parts.split_models.mesh import MeshSizes
 from algorithms.parts.tensor_parallel.plan import (
     COLUMN,
     ROW,
+    SEQUENCE,
     find_placement,
     partial_parameters,
     sequence_parallel_layers,
 )
-from harness.deprecated.splitting import ends_open
 from harness.problems.base import Problem
 from harness.problems.layered import Layered
 from harness.problems.outline import META, shapes_of
@@ -102,7 +102,7 @@ def bytes_of_batch(problem: Layered, num_workers: int, samples: int, sequence_pa
     summed = sum(rows) + sum(each.back_bytes for each in columns)
     gathered = sum(rows) + sum(each.given.nbytes for each in columns) if sequence_parallel else 0
     weights = sum(model.get_parameter(name).nbytes for name in partial_parameters(model, plan, inside))
-    edges = _edges(model, plan, passes, inside, in_parts := ends_open(model, plan) and problem.has_objective_of_part)
+    edges = _edges(model, plan, passes, inside, in_parts := _ends_open(model, plan) and problem.has_objective_of_part)
     if in_parts:
         summed += (
             _NUMBERS * passes[-1].output[..., 0].to(torch.promote_types(passes[-1].output.dtype, torch.float32)).nbytes
@@ -123,6 +123,12 @@ def bytes_of_gradients(problem: Layered, shape: MeshSizes) -> float:
     return shape.data * float(sum(sizes.values()))
 
 
+def _ends_open(model: nn.Module, plan: Mapping[str, str]) -> bool:
+    """Return whether the last layer's outputs are split by feature."""
+    split = [how for name, _ in model.named_modules() if (how := plan.get(name, SEQUENCE)) != SEQUENCE]
+    return split[-1:] == [COLUMN]
+
+
 def _edges(model: nn.Module, plan: Mapping[str, str], passes: list[_Pass], inside: set[str], in_parts: bool) -> int:
     """Return the bytes per sample of sharding and gathering the sequence, and of gathering the output."""
     total = 0
@@ -133,7 +139,7 @@ def _edges(model: nn.Module, plan: Mapping[str, str], passes: list[_Pass], insid
                 total += each.given.nbytes if before else each.back_bytes
             before = each.name in inside
             last = each
-    return total + (last.output.nbytes if (before or ends_open(model, plan)) and not in_parts else 0)
+    return total + (last.output.nbytes if (before or _ends_open(model, plan)) and not in_parts else 0)
 
 
 def _passes(model: nn.Module, problem: Layered) -> list[_Pass]:

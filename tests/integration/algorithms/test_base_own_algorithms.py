@@ -9,13 +9,11 @@ import predicting
 import pytest
 import torch
 import torch.distributed as dist
-from own_models import ADAMW, EVERYTHING, Architecture, assert_equal, by_pytorch, checked, problem_of
+from own_models import EVERYTHING, Architecture, assert_equal, by_pytorch, checked, problem_of
 from torch import nn
 from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import fully_shard
 
-from algorithms.all_reduce import AllReduce
-from algorithms.ddp import DDP
 from algorithms.parts.optimizers.built_in import Adam, FlatOptimizer
 from harness.runner.evaluation.snapshots import average_snapshots, restore_models
 from harness.runner.program.making import make_program
@@ -170,24 +168,6 @@ def test_replacing_a_tensor_of_a_flattened_model_is_refused(attribute, then):
     setattr(model.bias, attribute, torch.zeros(1))
     with pytest.raises(UserError, match=rf"replaced bias\.{attribute}, .* parameter\.{attribute}\.copy_"):
         model(torch.ones(2)).backward() if then == "backward" else torch.optim.SGD(model.parameters()).step()
-
-
-@pytest.mark.parametrize(("base", "option"), [(AllReduce, "all_reduce"), (DDP, "ddp")])
-@pytest.mark.filterwarnings("ignore:.*averaged is deprecated:DeprecationWarning")
-def test_a_subclass_trains_with_its_own_average(base, option):
-    calls = []
-
-    class Counting(base):
-        def averaged(self, model, gradient, worker, problem):
-            average = super().averaged(model, gradient, worker, problem)
-            return lambda batch: calls.append(worker.rank) or average(batch)
-
-    problem = problem_of(EVERYTHING)
-    setup, _ = checked(problem, f"algorithm={option}", *ADAMW)
-    setup = replace(setup, algorithm=Counting(**vars(setup.algorithm)))
-    execution = setup.machine.execute(make_program(setup), lambda samples: None)
-    assert_equal(final_weights(execution, problem), by_pytorch(problem, "adamw"))
-    assert sorted(calls) == [0] * 5 + [1] * 5
 
 
 @pytest.mark.slow(except_for=["3-1-sim_ethernet"])

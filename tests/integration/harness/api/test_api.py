@@ -151,9 +151,10 @@ def test_importing_imports_nothing_heavy_and_the_manual_lists_every_name():
 def test_the_runner_takes_a_configuration_from_hydras_compose(tmp_path):
     code = f"""
 from hydra import compose, initialize_config_dir
-from harness.runner.run import run
+from harness.runner.run import run_config
 with initialize_config_dir({str(ROOT / "conf")!r}, version_base="1.3"):
-    run(compose("config", ["experiment=smallest", "algorithm=diloco", "hardware=sim_ethernet_1g", "baseline=none"]))
+    settings = ["experiment=smallest", "algorithm=diloco", "hardware=sim_ethernet_1g", "baseline=none"]
+    run_config(compose("config", settings))
 """
     done = python("-c", code, cwd=tmp_path)
     assert done.returncode == 0, done.stderr

@@ -74,7 +74,7 @@ import signal
 from dataclasses import dataclass
 
 from harness.problems.built_in.mlp import DigitsMLP
-from harness.runner import live
+from harness.runner.evaluation import live
 
 live.EVERY_S = float("inf")  # all models are evaluated after the run, however slow it is
 evaluated = 0

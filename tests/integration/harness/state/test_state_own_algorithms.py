@@ -48,11 +48,8 @@ class KnowsOnlyVectors(Algorithm):
 
 
 @dataclass(frozen=True)
-class OwnAverage(AllReduce):
+class WithOwnField(AllReduce):
     max_grad_norm: float = 100.0  # a field of the user's with the name of one of ours
-
-    def averaged(self, model, gradient, worker, problem):
-        return super().averaged(model, gradient, worker, problem)
 
 
 def executed(algorithm, problem, *overrides, workers):
@@ -68,9 +65,8 @@ def with_vectors(usual):
 
 
 @pytest.mark.parametrize(
-    ("algorithm", "optimizer"), [(with_vectors, "adafactor"), (lambda usual: OwnAverage(**vars(usual)), "sgd")]
+    ("algorithm", "optimizer"), [(with_vectors, "adafactor"), (lambda usual: WithOwnField(**vars(usual)), "sgd")]
 )
-@pytest.mark.filterwarnings("ignore:.*averaged is deprecated:DeprecationWarning")
 def test_an_algorithm_written_for_flat_vectors_equals_the_plain_loop(algorithm, optimizer):
     problem = problem_of(Architecture(frozen=0, norm="BatchNorm1d"))
     ((model,),) = restore_models(problem, 0, executed(algorithm, problem, workers=1).observations)

@@ -8,18 +8,11 @@ from split_models import CHECKPOINTING, PLAN, SHARD, SPLITS, Block, Split, hard_
 from torch import nn
 from torch.distributed.fsdp import FSDPModule
 
-from algorithms.fsdp import FSDP
 from algorithms.parallel_3d import Parallel3D
 from algorithms.parts.parallelize.parallelize import parallelize
-from algorithms.parts.pipeline.micro_batches import Passes
-from algorithms.parts.split_models.flat_parameters import FlatParameters
-from algorithms.pipeline import Pipeline
 from harness.core.declarations.memory_use import MemoryUse
-from harness.deprecated.mesh_shape import Groups, world_group
-from harness.deprecated.split_steps import hold_stages
 from harness.errors import UserError
 from harness.rules import given_settings
-from harness.runner.evaluation.snapshots import average_snapshots
 from harness.runner.program.making import make_program
 
 HSDP = (SHARD, "algorithm.shard_size=2")
@@ -135,43 +128,3 @@ def test_a_step_that_would_ignore_a_changed_gradient_is_refused():
     setup = replace(setup, algorithm=ChangesGradient(**vars(setup.algorithm)))
     failure = setup.machine.execute(make_program(setup), lambda samples: None).failure
     assert "replica.step() cannot follow replica.gradient()" in str(failure)
-
-
-def train_subclass(split, subclass, *settings):
-    setup, _ = split(checked, made(short_chain), *settings)
-    setup = replace(setup, algorithm=subclass(**vars(setup.algorithm)))
-    execution = setup.machine.execute(make_program(setup), lambda samples: None)
-    assert execution.failure is None, execution.failure
-    return average_snapshots(execution.observations, setup.num_workers)[0][-1].parameters
-
-
-@pytest.mark.filterwarnings("ignore:.* is deprecated:DeprecationWarning")
-@pytest.mark.parametrize(("base", "split"), [(FSDP, SPLITS["fsdp"]), (Parallel3D, mesh(2, 1, 1))], ids=["fsdp", "3d"])
-def test_an_override_of_step_in_is_still_called(base, split):
-    @dataclass(frozen=True)
-    class TwoPasses(base):
-        def step_in(self, *arguments):
-            step = super().step_in(*arguments)
-            return step._replace(backward=lambda batch: [step.backward(batch) for _ in range(2)])
-
-    found = train_subclass(split, TwoPasses, "algorithm.learning_rate=0.01")
-    assert_equal(found, train_subclass(split, base, "algorithm.learning_rate=0.02"))
-
-
-@dataclass(frozen=True)
-class EarlierPipeline(Pipeline):
-    def train(self, worker, problem):
-        held = hold_stages(problem, worker, self.balance, 3, worker.num_workers, [worker.rank])
-        local = FlatParameters(self, worker, groups=Groups(pipeline=world_group(worker)), parameters=held.parameters)
-        passes = Passes(problem, held, self.pipeline_schedule, self.micro_batches, worker)
-        for batch in worker.batches(problem, self.batch_size):
-            passes.run(batch)
-            local.step(self.learning_rate)
-            worker.observe(local.weights, samples=len(batch), part=held.part)
-
-
-@pytest.mark.filterwarnings("ignore:.* is deprecated:DeprecationWarning")
-def test_a_pipeline_of_the_earlier_parts_trains_the_same_model():
-    clipping = "algorithm.max_grad_norm=0.1"
-    found = train_subclass(SPLITS["one_f_one_b"], EarlierPipeline, clipping)
-    assert_equal(found, train_subclass(SPLITS["one_f_one_b"], Pipeline, clipping))

@@ -1,4 +1,4 @@
-"""`python -m harness.fidelity` runs twins, and says how far off the simulator is."""
+"""`twinclock fidelity` runs twins, and says how far off the simulator is."""
 
 import os
 import shutil

@@ -1,30 +1,29 @@
 """Workers in a box: who is whose neighbour along which axis."""
 
-import copy
-
 import pytest
 
 from algorithms.parts.split_models.mesh import Mesh, MeshSizes
 from algorithms.parts.worker_mesh import WorkerMesh
-from harness.deprecated import mesh_shape
-from harness.deprecated.mesh_shape import AXES, Shape
 from harness.errors import UserError
 
 
 def test_tensor_parallel_ranks_are_adjacent_and_stages_far_apart():
-    shape = Shape(tensor=2, data=2, pipeline=2)
-    assert [shape.along("tensor", rank) for rank in (0, 3, 5)] == [[0, 1], [2, 3], [4, 5]]
-    assert [shape.along("data", rank) for rank in (0, 3, 5)] == [[0, 2], [1, 3], [5, 7]]
-    assert [shape.along("pipeline", rank) for rank in (0, 3, 5)] == [[0, 4], [3, 7], [1, 5]]
+    meshes = [WorkerMesh(MeshSizes(tensor=2, data=2, pipeline=2).list_axes(), rank) for rank in (0, 3, 5)]
+    assert [mesh.ranks("tensor") for mesh in meshes] == [[0, 1], [2, 3], [4, 5]]
+    assert [mesh.ranks("data") for mesh in meshes] == [[0, 2], [1, 3], [5, 7]]
+    assert [mesh.ranks("pipeline") for mesh in meshes] == [[0, 4], [3, 7], [1, 5]]
 
 
-@pytest.mark.parametrize("axis", AXES)
+@pytest.mark.parametrize("axis", ["tensor", "data", "pipeline", "context", "expert"])
 def test_each_worker_is_in_one_group_per_axis(axis):
-    shape = Shape(tensor=2, data=3, pipeline=2, context=2, expert=4)
-    lines = {tuple(shape.along(axis, rank)) for rank in range(24)}
+    sizes = MeshSizes(tensor=2, data=3, pipeline=2, context=2, expert=4)
+    meshes = [WorkerMesh(sizes.list_axes(), rank) for rank in range(24)]
+    if axis == "expert":
+        meshes = [mesh.of_experts(sizes.expert) for mesh in meshes]
+    lines = {tuple(mesh.ranks(axis)) for mesh in meshes}
     assert sorted(rank for line in lines for rank in line) == list(range(24))
     for line in lines:
-        assert [getattr(shape.coordinates(rank), axis) for rank in line] == list(range(getattr(shape, axis)))
+        assert [meshes[rank].index(axis) for rank in line] == list(range(getattr(sizes, axis)))
 
 
 def test_the_context_axis_lies_between_tensor_and_data_and_expert_ranks_are_adjacent():
@@ -37,13 +36,6 @@ def test_the_context_axis_lies_between_tensor_and_data_and_expert_ranks_are_adja
     assert WorkerMesh(shape.list_axes(), 19).of_experts(8).ranks("expert") == list(range(16, 24))
     with pytest.raises(UserError, match=r"expert .*6 workers.*got 4.*algorithm.mesh.expert=3"):
         Mesh(data=None, tensor=2, pipeline=2, expert=4).infer_sizes(12)
-
-
-def test_a_mesh_shape_acts_as_a_3_tuple_and_keeps_its_context_and_expert_sizes():
-    assert mesh_shape.shape(Mesh(data=None, tensor=2, pipeline=2), 16) == (2, 4, 2)
-    shape = Shape(2, 4, 2, context=2, expert=8)
-    assert shape != Shape(2, 4, 2) and copy.deepcopy(shape) == shape
-    assert shape._replace(data=8) == Shape(2, 8, 2, context=2, expert=8)
 
 
 def test_a_null_axis_is_inferred_from_the_number_of_workers():
