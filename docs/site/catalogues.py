@@ -31,7 +31,7 @@ FAMILIES = {  # an algorithm that is not named here has the family of the one th
     "Whole trainings": "hyperparameter_search ensemble",
     "No training": "primitives",
 }
-UNLISTED = {"experiment/tutorial"}  # an earlier name of another option, which still works
+UNLISTED = {"experiment/tutorial"}  # another name of digits_adamw, which stored commands may have
 
 
 def update_text(page: Path) -> str:

@@ -51,7 +51,7 @@ def launched_s(num_ranks: int, num_calls: int) -> tuple[float, float]:
     with tempfile.TemporaryDirectory() as folder:
         script = Path(folder, "script.py")
         script.write_text(SCRIPT)
-        command = [sys.executable, "-m", "hardware.simulated.launch", "--num-workers", str(num_ranks), "tracking=none"]
+        command = [sys.executable, "-m", "harness.commands.launch", "--num-workers", str(num_ranks), "tracking=none"]
         done = subprocess.run([*command, str(script), str(num_calls)], capture_output=True, text=True, check=True)
         (total_s,) = re.findall(r"([\d.]+) s of this machine", done.stderr)
         return float(total_s), float(done.stdout.split()[-1])

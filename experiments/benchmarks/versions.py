@@ -35,7 +35,9 @@ def serve() -> None:
     from hydra import compose, initialize_config_dir  # noqa: PLC0415 - only the two children import a checkout
     from hydra.core.hydra_config import HydraConfig  # noqa: PLC0415
 
-    from harness.runner import check, setup  # noqa: PLC0415
+    from harness.runner.build import build_setup  # noqa: PLC0415
+    from harness.runner.check import check_setup  # noqa: PLC0415
+    from harness.runner.program.making import make_program  # noqa: PLC0415
 
     setups = {}
     for line in sys.stdin:
@@ -43,10 +45,9 @@ def serve() -> None:
             with initialize_config_dir(str(Path("conf").resolve()), version_base="1.3"):
                 config = compose("config", line.split(), return_hydra_config=True)
             HydraConfig.instance().set_config(config)
-            # `check.check`, `setup.compose` and `run.program` are old names, which work in all versions.
-            setups[line] = check.check(setup.compose(config))[0]  # type: ignore[attr-defined]
+            setups[line] = check_setup(build_setup(config))[0]
         run = setups[line]
-        execution = run.machine.execute(run.program(), lambda samples: None)
+        execution = run.machine.execute(make_program(run), lambda samples: None)
         if execution.failure is not None:
             raise execution.failure
         times_s = [point.time_s if run.hardware.kind == "real" else point.host_s for point in execution.observations]

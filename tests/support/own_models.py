@@ -9,13 +9,13 @@ import plain_loop
 import torch
 from composed import unchecked
 from hypothesis import strategies as st
+from run_models import average_snapshots, restore_models
 from torch import nn
 from torch.nn.functional import cross_entropy
 
 from hardware.base import Execution
 from harness.problems.layered import Layered
 from harness.runner.check import check_setup
-from harness.runner.evaluation.snapshots import average_snapshots, restore_models
 from harness.runner.program.making import make_program
 from harness.runner.setup import Setup
 

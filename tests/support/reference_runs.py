@@ -9,10 +9,10 @@ from pathlib import Path
 
 import torch
 from composed import options, setup
+from run_models import average_snapshots
 from small_runs import COMMON, NATIVE, UNTRAINED, briefly, settings
 from split_models import SPLITS
 
-from harness.runner.evaluation.snapshots import average_snapshots
 from harness.runner.program.making import make_program
 
 STORED = Path(__file__).parents[1] / "compatibility/reference_runs.json"

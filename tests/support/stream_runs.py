@@ -4,8 +4,8 @@ from dataclasses import replace
 
 from composed import checked
 from own_streams import GLOBAL_BATCH, LEARNING_RATE, STEPS
+from run_models import average_snapshots, restore_models
 
-from harness.runner.evaluation.snapshots import average_snapshots, restore_models
 from harness.runner.program.making import make_program
 
 REPLICAS = {"sgd": 1, "ddp": 3, "fsdp": 2, "pipeline": 1, "tensor_parallel": 1, "all_reduce data=streamed": 2}

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from math import gcd
 from threading import Lock
-from typing import Literal, get_args
+from typing import Literal
 
 import numpy as np
 import torch
@@ -25,7 +25,6 @@ from harness.kernels.base import Kernel
 from harness.kernels.native import LINE_BYTES
 
 LayoutName = Literal["as_given", "scattered", "by_heat", "padded"]
-LAYOUTS: tuple[str, ...] = get_args(LayoutName)
 _building = Lock()  # workers that are threads must get the one cached layout
 
 

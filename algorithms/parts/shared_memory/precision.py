@@ -1,11 +1,10 @@
 """The dtype of a shared model: float, or fewer bits to which kernels round (`harness.kernels.numbers`)."""
 
-from typing import Literal, get_args
+from typing import Literal
 
 import torch
 
 Precision = Literal["full", "bfloat16", "int8"]
-PRECISIONS: tuple[str, ...] = get_args(Precision)
 
 
 def encode(weights: torch.Tensor, precision: str, quantum: float) -> torch.Tensor:

@@ -20,7 +20,7 @@ Samples count as processed once their updates are merged into the common model, 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import Literal, get_args, override
+from typing import Literal, override
 
 import torch
 
@@ -35,8 +35,6 @@ from harness.state.stateful import Stateful
 
 Sharing = Literal["shared", "replica_per_worker", "replica_per_node", "hot_replica"]
 Merging = Literal["delta_sum", "average", "ring"]
-SHARING: tuple[str, ...] = get_args(Sharing)
-MERGES: tuple[str, ...] = get_args(Merging)
 
 
 def as_it_is(model: torch.Tensor) -> torch.Tensor:
@@ -111,7 +109,7 @@ class Shared(SharedModelCopy):
 
     Args:
         weights: the initial weights in their memory layout, shape (parameters,).
-        precision: the dtype in which the model is stored, one of `PRECISIONS`.
+        precision: the dtype in which the model is stored; see `Precision`.
         restore: converts the weights back to the problem's order.
     """
 
@@ -145,7 +143,7 @@ class Merged(SharedModelCopy):
     Args:
         weights: the initial weights in their memory layout, shape (parameters,).
         member: the replica's index, 0 .. members - 1, which is the index of the worker or of its node.
-        rule: how replicas are merged, one of `MERGES`.
+        rule: how replicas are merged; see `Merging`.
         every: the number of samples that this worker processes between two merges.
         part: the name of the part of the model that is replicated.
         whole: returns the whole model; None if the replica covers the whole model.

@@ -83,12 +83,11 @@ class Report(Callback):
             hide_devices_from_runs(settings, partial(GlobalHydra.instance().config_loader().load_sweep_config, config))
         varies = varying(parsed(settings))  # the swept keys, each with the length of its longest value
         report = config.hydra.callbacks.report
-        with open_dict(report):  # a copy of an earlier version's config.yaml lacks these keys
-            report.directory = str(Path(config.hydra.sweep.dir).resolve())
-            report.varies = list(varies)
-            # The width of the longest label of a job, "key=value key=value": each key adds an "=" and a space.
-            report.width = max(0, sum(len(key) + length + 2 for key, length in varies.items()) - 1)
-            report.command_id = new_run_id()
+        report.directory = str(Path(config.hydra.sweep.dir).resolve())
+        report.varies = list(varies)
+        # The width of the longest label of a job, "key=value key=value": each key adds an "=" and a space.
+        report.width = max(0, sum(len(key) + length + 2 for key, length in varies.items()) - 1)
+        report.command_id = new_run_id()
         directory = QuotedString(report.directory, Quote.single).with_quotes()
         passed = {"directory": directory, "varies": f"[{','.join(varies)}]", "width": report.width}
         passed["command_id"] = report.command_id

@@ -7,7 +7,7 @@ from omegaconf import DictConfig
 from harness.commands.run.callbacks import Report
 from harness.commands.run.ranks import run_as_rank
 from harness.commands.sweeps.job import run_job
-from harness.commands.sweeps.objective import DEFAULT, check_direction, read_objective
+from harness.commands.sweeps.objective import check_direction, read_objective
 from harness.runner.run import run_config
 from harness.settings.invocation import Invocation
 from harness.settings.own_folder import keep_runs_together
@@ -19,7 +19,7 @@ def start(config: DictConfig) -> float:
     Raises:
         TwinclockError: if a run fails that is not part of a sweep.
     """
-    key = config.get("objective", DEFAULT)  # a copy of an earlier version's config.yaml has no objective
+    key = config.objective
     with keep_runs_together(config):
         if Invocation.current().is_job:
             check_direction(config, Invocation.current().direction)

@@ -35,7 +35,7 @@ _BEST_AT = {  # the metrics whose direction is known
 
 def check_direction(config: DictConfig, direction: object) -> None:
     """Raise a UserError if a sweeper with this direction would search for the worst value of the objective."""
-    key = str(config.get("objective", DEFAULT))
+    key = str(config.objective)
     right_direction = ""  # stays empty for an unknown metric, which is never refused
     for name, pattern in _BEST_AT.items():
         if re.fullmatch(pattern, key):

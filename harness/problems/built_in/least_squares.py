@@ -85,11 +85,6 @@ class LeastSquares(NativeLoss):
         return torch.linalg.lstsq(torch.cat([matrix, extra_rows]), labels.unsqueeze(1)).solution.squeeze(1)
 
     @cached_property
-    def optimal_loss(self) -> float:
-        """The loss at the optimum."""
-        return self._compute_objective(self.optimum)
-
-    @cached_property
     @override
     def kernel(self) -> SparseLinearKernel:
         # The compiled loop reads only sparse rows, so give it A in CSR format, with every entry stored.

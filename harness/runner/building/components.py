@@ -105,14 +105,11 @@ def build_components(config: DictConfig, problem: Problem | None = None) -> Setu
     for group, base in GROUPS.items():
         if group not in components:
             components[group] = _build_component(config, group, base)
-    run_settings = {key: config[key] for key in ("seed", "baseline", "replay", "runs_dir")}
-    # A user's copy of an earlier config.yaml may lack settings that were added later.
-    run_settings["evaluate_on"] = config.get("evaluate_on", "auto")
-    run_settings["evaluate_replicas"] = config.get("evaluate_replicas", False)
+    plain_keys = ("seed", "baseline", "replay", "runs_dir", "evaluate_on", "evaluate_replicas")
+    run_settings = {key: config[key] for key in plain_keys}
     for key, section_class in SECTIONS.items():
-        if key in config:
-            run_settings[key] = instantiate(section_class, _resolve_group(config, key), key)
-    if "faults" in run_settings and run_settings["faults"].availability is not None:
+        run_settings[key] = instantiate(section_class, _resolve_group(config, key), key)
+    if run_settings["faults"].availability is not None:
         availability = _build_availability(config.faults.availability)
         run_settings["faults"] = replace(run_settings["faults"], availability=availability)
     settings = instantiate(Settings, run_settings, "")

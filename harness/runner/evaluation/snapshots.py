@@ -146,11 +146,6 @@ def _identify_point(snapshot: Observation) -> tuple:
     return snapshot.is_probe, snapshot.milestone, snapshot.samples, snapshot.host_s
 
 
-def restore_models(problem: Problem, seed: int, observations: Sequence[Observation]) -> Iterator[list[nn.Module]]:
-    """Yield the result of `Evaluator.models` for each snapshot."""
-    return map(Evaluator(problem, seed).models, observations)
-
-
 def evaluate_snapshots(problem: Problem, seed: int, observations: Sequence[Observation]) -> list[dict[str, float]]:
     """Return the metrics of every snapshot. An ensemble is evaluated by its mean prediction."""
     return list(map(Evaluator(problem, seed).metrics, observations))
@@ -184,24 +179,6 @@ def _evaluate_ensemble(problem: Problem, models: Sequence[nn.Module]) -> dict[st
     return problem.evaluate_ensemble(models) | means
 
 
-def average_snapshots(
-    observations: Sequence[Observation], num_workers: int
-) -> tuple[list[Observation], list[dict[str, float]]]:
-    """Return the snapshots of the run's model, and the consensus distance of the workers' models at each.
-
-    If every worker observes its own model, the run's model is their average at each milestone. If every worker observes
-    its part of a split model, the parts are joined, and then averaged over replicas. If a worker observes several
-    models, in rows of one tensor, the models of all workers form an ensemble.
-
-    Returns:
-        the observations in the order of samples, where an average has the time of the last worker; and for each average
-        the consensus distance, 1/P sum_i |w_i - average|^2 (Koloskova et al., ICML 2020, section 3). Milestones that
-        some worker did not reach before it died are left out.
-    """
-    joined = [join_snapshots(point) for point in group_by_point(observations, num_workers)]
-    return [model for model, _ in joined], [spread for _, spread in joined]
-
-
 def group_by_point(observations: Sequence[Observation], num_workers: int) -> list[Point]:
     """Group snapshots by their evaluation point. Points that lack the snapshot of some worker are left out."""
     common: list[Point] = []  # a snapshot of the run's common model is a point by itself
@@ -230,7 +207,14 @@ def add_in_flight(stamp: Observation) -> Observation:
 
 
 def join_snapshots(point: Point) -> tuple[Observation, dict[str, float]]:
-    """Return the run's model at an evaluation point, and its consensus distance; see `average_snapshots`."""
+    """Return the run's model at an evaluation point, and its consensus distance.
+
+    If every worker observes its own model, the run's model is their average. If every worker observes its part of a
+    split model, the parts are joined, and then averaged over replicas. If a worker observes several models, in rows of
+    one tensor, the models of all workers form an ensemble. An average has the time of the last worker.
+
+    The consensus distance is 1/P sum_i |w_i - average|^2 (Koloskova et al., ICML 2020, section 3).
+    """
     if point[0].member is None:  # the snapshot is of the run's common model already
         return point[0], {}
     alive = [snapshot for snapshot in point if not snapshot.has_died]

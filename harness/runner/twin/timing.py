@@ -38,7 +38,7 @@ from harness.runner.program.making import make_program
 from harness.runner.program.sparse_tables import find_sparse_tables
 from harness.runner.scaling import Scaling
 from harness.runner.setup import Setup, find_usual_chunk
-from harness.runner.twin.rounds import Measurement, Timing, Verdict, average_rounds, judge_measurements
+from harness.runner.twin.rounds import Measurement, Timing, Verdict, judge_measurements
 from harness.target import Target
 from harness.terminal.caveats import DISTURBED
 
@@ -93,22 +93,15 @@ def _measure_until_settled(
             return verdict
 
 
-def time_rounds(
+def _measure_rounds(
     timers: Sequence[Setup], groups: Sequence[Sequence[int]], update: Callable[[int], None]
-) -> list[Timing]:
-    """Return the real seconds of each timer's step in a single measurement.
+) -> Measurement:
+    """Time every step in each of up to `ROUNDS` rounds. After `ENOUGH_S` no further round begins.
 
     Args:
         groups: the indices of the timers that share workers, and take turns in slices.
         update: gets the number of finished rounds.
     """
-    return average_rounds(_measure_rounds(timers, groups, update))
-
-
-def _measure_rounds(
-    timers: Sequence[Setup], groups: Sequence[Sequence[int]], update: Callable[[int], None]
-) -> Measurement:
-    """Time every step in each of up to `ROUNDS` rounds. After `ENOUGH_S` no further round begins."""
     rounds: list[list[Timing]] = []
     begin_s = time.monotonic()
     while len(rounds) < ROUNDS and (not rounds or time.monotonic() < begin_s + ENOUGH_S):

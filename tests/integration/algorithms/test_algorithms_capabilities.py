@@ -6,10 +6,10 @@ import pytest
 import torch
 from closed_forms import bytes_per_update, staleness_bound
 from composed import options
+from run_models import average_snapshots
 from small_runs import NATIVE, SENDING, SILENT, UNTRAINED, briefly, run, settings
 
 from hardware.simulated.execution.place import SimulatedPlace
-from harness.runner.evaluation.snapshots import average_snapshots
 
 TWO_SERVERS = "algorithm.num_servers=2"
 CONSISTENCIES = ("synchronous", "backup_workers", "asynchronous", "bounded_staleness")

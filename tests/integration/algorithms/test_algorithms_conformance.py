@@ -5,10 +5,11 @@ from itertools import product
 import pytest
 import torch
 from composed import options, setup
+from run_models import average_snapshots
 from small_runs import ALIKE, COMMON, NATIVE, SENDING, UNTRAINED, briefly, run, settings
 from watching import Watching
 
-from harness.runner.evaluation.snapshots import average_snapshots, evaluate_snapshots
+from harness.runner.evaluation.snapshots import evaluate_snapshots
 from harness.runner.program.making import make_program
 
 DISTINCT = ("cpu", "sim_numa2", "sim_ethernet", "sim_dgx")  # other hardware differs from these in numbers alone

@@ -7,8 +7,8 @@ import published_rules
 import pytest
 import torch
 from composed import execution, setup
+from run_models import average_snapshots
 
-from harness.runner.evaluation.snapshots import average_snapshots
 from harness.sampling.policies import Partitioned
 
 WORKERS, BATCH, STEPS, PERIOD, LEARNING_RATE = 3, 16, 6, 2, 0.01

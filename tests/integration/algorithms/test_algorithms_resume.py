@@ -10,6 +10,7 @@ import torch
 from composed import options, setup
 from lasting import RANDOM, admitted
 from own_models import ADAMW, EVERYTHING, Own, checked, problem_of
+from run_models import average_snapshots, restore_models
 from safetensors.torch import load_file
 from small_runs import COMMON, NATIVE, UNTRAINED, settings
 from split_models import PLAN, made, with_dropout
@@ -18,7 +19,6 @@ from harness.core.checkpoints.attempt import Attempt, Checkpointing
 from harness.core.checkpoints.export import export
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
-from harness.runner.evaluation.snapshots import average_snapshots, restore_models
 from harness.runner.program.making import make_program
 
 RANDOM_CHAIN = replace(RANDOM, norm="LayerNorm")

@@ -10,12 +10,12 @@ import pytest
 import torch
 import torch.distributed as dist
 from own_models import EVERYTHING, Architecture, assert_equal, by_pytorch, checked, problem_of
+from run_models import average_snapshots, restore_models
 from torch import nn
 from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import fully_shard
 
 from algorithms.parts.optimizers.built_in import Adam, FlatOptimizer
-from harness.runner.evaluation.snapshots import average_snapshots, restore_models
 from harness.runner.program.making import make_program
 from tests.integration.algorithms.test_algorithms_resume import assert_same, saved_and_resumed, saving
 from twinclock import FlatModel, GradientAlgorithm, UserError, flatten_

@@ -3,9 +3,9 @@
 import pytest
 import torch
 from composed import execution, setup
+from run_models import average_snapshots
 
 from harness.errors import UserError
-from harness.runner.evaluation.snapshots import average_snapshots
 
 SMALL = ["problem=least_squares", "problem.samples=240", "problem.features=40", "problem.condition=10.0"]
 SMALL += ["problem.dtype=float64", "budget.epochs=1", "budget.observations=2", "tracking=none"]

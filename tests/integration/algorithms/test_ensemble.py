@@ -6,11 +6,12 @@ from functools import cache
 import pytest
 import torch
 from composed import execution, setup
+from run_models import average_snapshots
 from torch.nn.functional import cross_entropy
 
 from harness.errors import Diverged, UserError, WorkerFailed
 from harness.runner.evaluation.failures import find_missing_model
-from harness.runner.evaluation.snapshots import average_snapshots, evaluate_snapshots
+from harness.runner.evaluation.snapshots import evaluate_snapshots
 
 MLP = ["problem=digits_mlp", "problem.hidden_sizes=[8]", "problem.dtype=float64", "tracking=none"]
 ENSEMBLE = [

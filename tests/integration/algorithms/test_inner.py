@@ -7,12 +7,12 @@ import plain_outer
 import pytest
 import torch
 from own_models import GLOBAL_BATCH, LEARNING_RATE, OPTIMIZERS, assert_equal, by_pytorch, checked, executed, job
+from run_models import average_snapshots
 from split_models import PLAN, hard_chain, made, with_batch_norm, with_batch_norm_alone, with_dropout
 
 from algorithms.local_sgd import LocalSGD
 from algorithms.parts.replica.fragments import fragments_of
 from harness.errors import UserError
-from harness.runner.evaluation.snapshots import average_snapshots
 from harness.runner.identity import describe_run
 from harness.runner.program.making import make_program
 

@@ -6,9 +6,9 @@ import pytest
 import torch
 from closed_forms import bytes_per_update
 from composed import execution, setup
+from run_models import average_snapshots
 
 from harness.errors import UserError
-from harness.runner.evaluation.snapshots import average_snapshots
 
 SIZES = {"layers": 2, "width": 8, "hidden": 12, "heads": 2, "key_value_heads": 2, "context": 4, "vocabulary": 10}
 LLAMA = ["problem=transformer_8b", "problem.fake=false", *(f"problem.{name}={size}" for name, size in SIZES.items())]

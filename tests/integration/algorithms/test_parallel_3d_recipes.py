@@ -9,12 +9,12 @@ import torch
 from composed import checked, execution, setup
 from own_models import OPTIMIZERS, assert_equal, by_pytorch, by_twinclock
 from predicting import executed, setup_of
+from run_models import average_snapshots
 from split_models import PLAN, SHARD, hard_chain, made, mesh
 
 from harness.core.checkpoints.attempt import Attempt, Checkpointing
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
-from harness.runner.evaluation.snapshots import average_snapshots
 from harness.runner.program.eager_figures import predict_eagerly
 from harness.runner.program.making import make_program
 

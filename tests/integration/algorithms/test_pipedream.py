@@ -3,6 +3,7 @@
 import pytest
 import torch
 from composed import setup
+from run_models import average_snapshots
 from torch.func import functional_call
 from uniform import run
 
@@ -11,7 +12,6 @@ from algorithms.parts.optimizers.schedules import Constant
 from algorithms.parts.pipeline.stages import find_units, split_into_stages
 from algorithms.parts.pipeline.stashing import Stashed
 from algorithms.pipedream import PipeDream, one_f_one_b
-from harness.runner.evaluation.snapshots import average_snapshots
 from harness.runner.program.making import make_program
 
 DIGITS = ["algorithm=pipedream", "problem=digits_mlp", "problem.dtype=float64", "problem.hidden_sizes=[9,8,7]"]

@@ -8,12 +8,12 @@ import torch
 import torch.distributed as dist
 from closed_forms import bytes_per_update
 from composed import execution, setup, unchecked
+from run_models import average_snapshots
 from torch._subclasses.fake_tensor import FakeTensorMode
 from torch.testing._internal.distributed import fake_pg
 
 from algorithms.parts.tensor_parallel.layers import LayerSplit
 from harness.errors import UserError
-from harness.runner.evaluation.snapshots import average_snapshots
 
 LAYERS, WIDTH, CONTEXT, BATCH, VOCABULARY = 2, 16, 8, 4, 20
 SIZES = {"layers": LAYERS, "width": WIDTH, "hidden": 24, "heads": 4, "key_value_heads": 4}

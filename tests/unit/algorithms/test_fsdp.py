@@ -7,6 +7,7 @@ import pytest
 import torch
 import torch.distributed as dist
 from composed import execution, setup, unchecked
+from run_models import average_snapshots
 from torch import nn
 from torch._subclasses.fake_tensor import FakeTensorMode
 from torch.testing._internal.distributed.fake_pg import FakeStore
@@ -14,7 +15,6 @@ from torch.testing._internal.distributed.fake_pg import FakeStore
 from algorithms.parts.step.shards import JoinedShards, shard_of
 from harness.errors import UserError
 from harness.problems.layered import Layered
-from harness.runner.evaluation.snapshots import average_snapshots
 from harness.runner.program.making import make_program
 
 STEPS, GLOBAL_BATCH = 4, 24

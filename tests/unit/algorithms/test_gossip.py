@@ -6,13 +6,13 @@ from itertools import product
 import pytest
 import torch
 from composed import checked, execution, setup
+from run_models import average_snapshots
 from simulated_ranks import results
 
 from algorithms.parts.mixing.graphs import Exponential, Star
 from algorithms.parts.mixing.matrices import Exchange
 from harness.core.contract.observation import Observation
 from harness.errors import UserError
-from harness.runner.evaluation.snapshots import average_snapshots
 from harness.runner.program.making import make_program
 
 SMALL = ["problem=least_squares", "problem.samples=240", "problem.features=10", "problem.condition=10.0"]

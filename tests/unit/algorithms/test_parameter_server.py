@@ -5,12 +5,12 @@ from dataclasses import replace
 import pytest
 import torch
 from composed import execution, setup
+from run_models import average_snapshots
 from simulated_ranks import SECOND, machine, steady
 
 from harness.core.contract.interleaving import read
 from harness.core.program.program import Program
 from harness.errors import UserError, WorkerFailed
-from harness.runner.evaluation.snapshots import average_snapshots
 from harness.sampling.policies import Partitioned
 
 MLP = ["problem=digits_mlp", "problem.dtype=float64", "budget.observations=2", "tracking=none"]

@@ -3,12 +3,12 @@
 import pytest
 import torch
 from composed import setup
+from run_models import average_snapshots
 from uniform import Uniform, pipeline, run
 
 from algorithms.parts.pipeline.micro_batches import compute_sizes, pad_micro_batches
 from algorithms.parts.pipeline.schedules import GPipe, Interleaved, OneFOneB, ZeroBubble, ZeroBubbleV
 from harness.errors import UserError
-from harness.runner.evaluation.snapshots import average_snapshots
 from harness.runner.program.making import make_program
 
 ORDERS = ["gpipe", "one_f_one_b", "interleaved", "zero_bubble", "zero_bubble_v"]

@@ -14,11 +14,16 @@ from harness.calibration import twins
 from harness.core.worker.untimed.start import ClockWithSetup
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.twin import timing
+from harness.runner.twin.rounds import average_rounds
 
 RUN = ["problem=digits_mlp", "problem.hidden_sizes=[4]", "algorithm=all_reduce", "algorithm.batch_size=16"]
 CORES = ["hardware=sim_cpu", "hardware/compute=fixed", "hardware.num_workers=2"]
 SAMPLE_S = 5e-4
 DRIFT_S = 1.0  # in this time the machine becomes e times as slow
+
+
+def time_rounds(timers, groups):
+    return average_rounds(timing._measure_rounds(timers, groups, lambda rounds: None))
 
 
 @pytest.fixture(autouse=True)
@@ -63,7 +68,7 @@ def test_a_drift_of_the_machine_cancels_in_slices_but_not_between_measurements(m
 
     def measure_ratio(groups):
         machine.elapsed_s = 0.0
-        one_core, two_cores = timing.time_rounds(timers, groups, lambda rounds: None)
+        one_core, two_cores = time_rounds(timers, groups)
         return two_cores.step_s / one_core.step_s
 
     # The step with twice the batch is later by one slice of 0.02 s, or by a whole measurement of 0.25 s.
@@ -130,4 +135,4 @@ def test_real_cores_time_all_steps_with_one_start_of_workers(overrides, monkeypa
     monkeypatch.setattr(timing, "ROUND_S", 0.05)
     timers = make_timers(*overrides, "hardware=sim_cpu", "hardware.num_workers=2")
     assert timing._group_timers(timers) == [[0, 1]]
-    assert [step.step_s > 0 for step in timing.time_rounds(timers, [[0, 1]], lambda rounds: None)] == [True, True]
+    assert [step.step_s > 0 for step in time_rounds(timers, [[0, 1]])] == [True, True]

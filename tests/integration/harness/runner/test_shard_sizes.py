@@ -7,6 +7,7 @@ import pytest
 import torch
 from composed import checked, setup
 from lasting import outcome_of
+from run_models import average_snapshots
 from torch import nn
 
 from harness.errors import UserError
@@ -14,7 +15,6 @@ from harness.runner.advice.fixed_rate import warn_about_fixed_rate
 from harness.runner.advice.remedies import suggest_remedy
 from harness.runner.advice.shard_sizes import warn_about_efficiency
 from harness.runner.evaluation.missed_target import Advice, revise_target_advice
-from harness.runner.evaluation.snapshots import average_snapshots
 from harness.runner.program.making import make_program
 
 SIZES = [24, 8, 4, 4]

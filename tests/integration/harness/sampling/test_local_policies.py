@@ -6,13 +6,14 @@ import numpy as np
 import pytest
 import torch
 from composed import execution, setup
+from run_models import average_snapshots
 
 from algorithms.parts.optimizers.built_in import PlainSGD
 from harness.core.contract.interleaving import Interleaving
 from harness.core.program.program import Program
 from harness.core.worker.samples.index_sampler import IndexSampler
 from harness.errors import UserError
-from harness.runner.evaluation.snapshots import average_snapshots, evaluate_snapshots
+from harness.runner.evaluation.snapshots import evaluate_snapshots
 from harness.runner.program.making import make_program
 from harness.sampling.local_policies import ByLabel, Dirichlet, Sharded
 from harness.sampling.policies import DataPolicy, Partitioned

@@ -9,6 +9,7 @@ import pytest
 import torch
 from composed import execution, setup
 from rich.console import Console
+from run_models import average_snapshots
 from small_steps import flat_gradient
 
 from algorithms.flat import flat_parameters
@@ -17,7 +18,7 @@ from harness.problems.batch import Batch, message_bytes, packed, unpacked
 from harness.runner.baselines.origin import run_key
 from harness.runner.baselines.setups import keep_one_worker, make_baseline
 from harness.runner.check import check_setup
-from harness.runner.evaluation.snapshots import average_snapshots, evaluate_snapshots
+from harness.runner.evaluation.snapshots import evaluate_snapshots
 from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.runner.program.making import make_program

@@ -10,6 +10,7 @@ import torch
 from commands import command
 from own_models import Architecture, assert_equal, problem_of
 from pages import arguments, shown, write_study
+from run_models import restore_models
 from torch import nn
 from torch.nn.utils import parameters_to_vector
 
@@ -21,7 +22,6 @@ from algorithms.parts.step.gradient import squared_norm
 from harness.errors import UserError
 from harness.inspection.traits import find_traits
 from harness.rules import given_settings
-from harness.runner.evaluation.snapshots import restore_models
 from harness.runner.program.making import make_program
 
 

@@ -5,6 +5,7 @@ import pytest
 import torch
 import torch.distributed as dist
 from composed import execution, options, setup
+from run_models import average_snapshots
 from simulated_ranks import execute, results
 from torch import nn
 
@@ -14,7 +15,7 @@ from algorithms.parts.compression.power_sgd import PowerSGD
 from algorithms.parts.compression.quantization import QSGD, Half, Sign
 from algorithms.parts.compression.sparsification import RandomK, TopK
 from harness.errors import UserError
-from harness.runner.evaluation.snapshots import average_snapshots, evaluate_snapshots
+from harness.runner.evaluation.snapshots import evaluate_snapshots
 from harness.runner.program.making import make_program
 
 WORKERS = 3

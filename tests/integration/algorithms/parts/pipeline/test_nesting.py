@@ -6,11 +6,11 @@ import pytest
 import torch
 from composed import checked, setup
 from lasting import outcome_of
+from run_models import average_snapshots
 from safetensors.torch import load_file
 from torch import nn
 
 from harness.errors import UserError
-from harness.runner.evaluation.snapshots import average_snapshots
 from harness.runner.program.making import make_program
 
 

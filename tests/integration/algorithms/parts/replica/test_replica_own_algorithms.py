@@ -10,6 +10,7 @@ import pytest
 import torch
 import torch.distributed as dist
 from own_models import EVERYTHING, Architecture, assert_equal, by_pytorch, checked, problem_of
+from run_models import average_snapshots, restore_models
 
 import twinclock
 from algorithms.parts.compression.averaging import WholeMean
@@ -17,7 +18,6 @@ from algorithms.parts.compression.compressor import Uncompressed
 from harness.core.checkpoints.folder import Checkpoint
 from harness.core.checkpoints.spent import Spent
 from harness.records.dependencies import _is_loose
-from harness.runner.evaluation.snapshots import average_snapshots, restore_models
 from harness.runner.program.making import make_program
 from twinclock import DataParallel, GradientAlgorithm, ServerAlgorithm, SharedModelAlgorithm, SharedReplica
 from twinclock_imports import PACKAGES, ROOT

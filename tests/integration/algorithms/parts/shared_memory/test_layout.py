@@ -2,14 +2,15 @@
 
 import functools
 from itertools import product
+from typing import get_args
 
 import pytest
 import torch
 from composed import execution, setup
 
-from algorithms.parts.shared_memory.layout import LAYOUTS, Layout, laid_out
-from algorithms.parts.shared_memory.precision import PRECISIONS
-from algorithms.parts.shared_memory.replicas import SHARING
+from algorithms.parts.shared_memory.layout import Layout, LayoutName, laid_out
+from algorithms.parts.shared_memory.precision import Precision
+from algorithms.parts.shared_memory.replicas import Sharing
 from harness.errors import UserError
 from harness.kernels.access import LOCKING
 from harness.kernels.sparse_linear import LOGISTIC, SQUARES, SparseLinearKernel
@@ -19,7 +20,7 @@ from tests.support.toys import ToyKernel, program
 
 ROWS = ["problem=logistic_regression", "problem.synthetic_samples=1000", "problem.synthetic_features=300"]
 ONCE = ["budget.epochs=2", "budget.observations=2", "tracking=none", "problem.dtype=float64"]
-LAID = [layout for layout in LAYOUTS if layout != "as_given"]
+LAID = [layout for layout in get_args(LayoutName) if layout != "as_given"]
 
 
 def weights(*overrides):
@@ -52,7 +53,7 @@ def assert_as_given(found, given, layout, sharing="shared"):
 )
 @pytest.mark.parametrize(
     ("hardware", "layout", "sharing"),
-    [*product(["cpu", "sim_numa2"], LAID, SHARING)],
+    [*product(["cpu", "sim_numa2"], LAID, get_args(Sharing))],
 )
 def test_one_worker_gets_the_same_weights_in_every_memory_layout(hardware, layout, sharing):
     given, found = (
@@ -92,7 +93,7 @@ def test_coordinate_locks_follow_the_memory_layout(hardware, layout, locking):
             ["cpu", "sim_numa2"],
             LAID,
             [
-                *((f"precision={each}",) for each in PRECISIONS),
+                *((f"precision={each}",) for each in get_args(Precision)),
                 ("locking=per_coordinate", "sharing=hot_replica"),
                 ("locking=round_robin", "sharing=replica_per_node"),
             ],
@@ -141,7 +142,7 @@ def test_each_padded_block_starts_its_own_cache_line(block, between):
     assert len(layout.lay(torch.ones(2 * block))) == 2 * between
 
 
-@pytest.mark.parametrize("layout", LAYOUTS)
+@pytest.mark.parametrize("layout", get_args(LayoutName))
 def test_restore_undoes_the_layout(layout):
     rows, labels = sparse_rows(20, 40, 5, 0.1, 0)
     found = laid_out(SparseLinearKernel(rows, labels, LOGISTIC), layout, 8, seed=1)
@@ -161,7 +162,7 @@ def test_workers_share_one_scattered_kernel_whose_permutation_depends_on_the_see
         assert (touched.diff() > 0).all()
 
 
-@pytest.mark.parametrize("layout", LAYOUTS)
+@pytest.mark.parametrize("layout", get_args(LayoutName))
 def test_a_regularised_kernel_makes_the_same_updates_in_every_memory_layout(layout):
     rows, labels = sparse_rows(60, 40, 5, 0.1, 0)
     kernel, samples = SparseLinearKernel(rows, labels, LOGISTIC, l2=0.1), torch.arange(60, dtype=torch.int32)
@@ -202,8 +203,8 @@ def test_padding_removes_false_sharing():
 
 def test_the_layout_changes_the_simulated_time():
     """Hot features of these rows are neighbours nowhere, but share lines with others."""
-    times = {layout: contended_s(layout) for layout in LAYOUTS}
-    assert len(set(times.values())) == len(LAYOUTS)
+    times = {layout: contended_s(layout) for layout in get_args(LayoutName)}
+    assert len(set(times.values())) == len(get_args(LayoutName))
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 from dataclasses import replace
 from functools import cache
 from itertools import product
+from typing import get_args
 
 import numpy as np
 import pytest
@@ -12,8 +13,8 @@ from oracle import oracle_weights
 from patience import impatient
 from simulated_ranks import KERNELS_ALONE, NUMA_WITH_LOCKS, results
 
-from algorithms.parts.shared_memory.precision import PRECISIONS, decode, encode
-from algorithms.parts.shared_memory.replicas import MERGES, SHARING, Merged
+from algorithms.parts.shared_memory.precision import Precision, decode, encode
+from algorithms.parts.shared_memory.replicas import Merged, Merging, Sharing
 from harness.environment.system import allowed_cpus
 from harness.kernels.access import LOCKING, Access, lock_words
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
@@ -96,7 +97,7 @@ def of_one_worker(hardware):
 
 SHARINGS = [
     ("shared", "delta_sum"),
-    *((sharing, merge) for sharing in SHARING if sharing != "shared" for merge in MERGES),
+    *((sharing, merge) for sharing in get_args(Sharing) if sharing != "shared" for merge in get_args(Merging)),
 ]
 
 
@@ -148,7 +149,13 @@ def test_lost_updates_are_not_reported_for_replicas_per_node(workers, known):
 )
 @pytest.mark.parametrize(
     ("hardware", "merge", "sharing"),
-    [*product(["cpu", "numa2", "sim_numa2"], MERGES, [sharing for sharing in SHARING if sharing != "shared"])],
+    [
+        *product(
+            ["cpu", "numa2", "sim_numa2"],
+            get_args(Merging),
+            [sharing for sharing in get_args(Sharing) if sharing != "shared"],
+        )
+    ],
 )
 def test_replicas_learn_what_sequential_sgd_learns(hardware, sharing, merge):
     options = [f"hardware={hardware}", "hardware.num_workers=2", "algorithm.merge_every=100", "budget.epochs=6"]
@@ -187,7 +194,7 @@ def test_merging_replicas_loses_no_update(merge, share):
         np.testing.assert_allclose(common, [300 * share] * 4, rtol=1e-5)  # sums of float32
 
 
-@pytest.mark.parametrize("precision", PRECISIONS)
+@pytest.mark.parametrize("precision", get_args(Precision))
 def test_quantized_weights_decode_to_their_values(precision):
     weights = torch.tensor([0.0, 0.5, -3.0, 7.9375])
     assert torch.equal(decode(encode(weights, precision, 0.0625), precision, 0.0625), weights)

@@ -7,9 +7,9 @@ import pytest
 from commands import ROOT
 from composed import options
 
-from algorithms.parts.shared_memory.layout import LAYOUTS
-from algorithms.parts.shared_memory.precision import PRECISIONS
-from algorithms.parts.shared_memory.replicas import MERGES, SHARING
+from algorithms.parts.shared_memory.layout import LayoutName
+from algorithms.parts.shared_memory.precision import Precision
+from algorithms.parts.shared_memory.replicas import Merging, Sharing
 from harness.commands.run.help_page import GROUPS, WIDTH, description, help_page
 from harness.kernels.access import LOCKING
 from harness.rules import hints_of
@@ -61,11 +61,11 @@ def test_every_option_has_a_description():
 @pytest.mark.parametrize(
     ("setting", "values"),
     [
-        ("algorithm.sharing=shared", SHARING),
-        ("algorithm.merge=delta_sum", MERGES),
+        ("algorithm.sharing=shared", get_args(Sharing)),
+        ("algorithm.merge=delta_sum", get_args(Merging)),
         ("algorithm.locking=none", LOCKING),
-        ("algorithm.layout=as_given", LAYOUTS),
-        ("algorithm.precision=full", PRECISIONS),
+        ("algorithm.layout=as_given", get_args(LayoutName)),
+        ("algorithm.precision=full", get_args(Precision)),
         ("data.order=index", get_args(hints_of(DataPolicy)["order"])),
     ],
 )
