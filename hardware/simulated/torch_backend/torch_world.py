@@ -27,7 +27,7 @@ from torch.distributed import distributed_c10d as c10d
 from hardware.simulated.costs import phases
 from hardware.simulated.devices import device_memory, futures
 from hardware.simulated.devices.interfaces import AnyDevice, AnyFabric
-from hardware.simulated.devices.processor import PartT
+from hardware.simulated.devices.processor import AnyPart
 from hardware.simulated.torch_backend import torch_streams
 from hardware.simulated.torch_tools.replaced import replaced
 from harness.environment.patching import patch
@@ -56,7 +56,7 @@ class RankWorld(_World):
     tags_to_pg: Any = None
     pg_to_tag: Any = None
 
-    def __init__(self, fabric: AnyFabric[PartT], device: AnyDevice[PartT]) -> None:
+    def __init__[PartT: AnyPart](self, fabric: AnyFabric[PartT], device: AnyDevice[PartT]) -> None:
         super().__init__()
         self.fabric: AnyFabric[Any] = fabric
         self.device: Any = device  # typed as Any, since callers use the methods of its actual class
