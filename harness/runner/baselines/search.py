@@ -26,7 +26,7 @@ from harness.records.metrics import retarget
 from harness.records.mixed_loss import has_same_definition
 from harness.records.outcome import Outcome
 from harness.records.record import Record
-from harness.records.speedup import ROLES, compute_speedups
+from harness.records.speedup import ROLES, Speedup
 from harness.runner.baselines import size
 from harness.runner.baselines.kept import KeptBaselines
 from harness.runner.baselines.origin import Origin, run_key, was_just_measured
@@ -321,8 +321,9 @@ def _read_if_intact(record: Record, target: Target) -> Reference | None:
     """Return a recorded run as a reference, or None if its files were edited and can no longer be compared."""
     try:
         reference = replace(Reference.from_record(record), is_reused=True)
-        # Comparing the run with itself fails if a value that comparisons need is missing or damaged.
-        compute_speedups(reference.retarget(target), baseline=None, alone=None, target=target)
+        # Scaling the run's times or comparing it with itself fails if a needed value is missing or damaged.
+        scaled = reference.retarget(target).apply_timings([1.0])
+        Speedup(scaled, scaled).summarize()
     except ArithmeticError, AttributeError, LookupError, TypeError, ValueError:
         return None
     return reference
