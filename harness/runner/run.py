@@ -18,7 +18,7 @@ from harness.runner.check import check_setup
 from harness.runner.data_turns import take_turn_to_load
 from harness.runner.evaluate import evaluate_run, make_failed_outcome
 from harness.runner.evaluation.curves import Curves
-from harness.runner.execute import execute_run, execute_setup
+from harness.runner.execute import execute_run
 from harness.runner.record import Recording, open_recording
 from harness.runner.resume.run_folder import open_run_folder
 from harness.runner.setup import Setup
@@ -58,22 +58,26 @@ def run_config(
         setup, info, notes = folder.accept(setup, [*notes, *list_target_notes(setup)])
 
         with open_recording(setup, info, notes, folder.resumes, screen) as recording:
-            references = None
-            curves = recording.curves
-            try:
-                baselines = find_baselines(setup, progress, curves.folder)  # 3. baselines: find or train, time, store
-                recording.track_baseline(baselines.references)
-                outcome = (train or train_and_evaluate)(setup, info, progress, curves)  # 4 and 5
-            except (Exception, KeyboardInterrupt) as failure:
-                outcome = make_failed_outcome(info, failure)
-            else:
-                outcome = baselines.train_late(outcome, recording.keep_results)  # those that need the run's length
-                outcome = baselines.time_again(outcome, recording.keep_results)  # repeats a short real run
-                outcome = baselines.add_speedups(outcome)
-                references = baselines.references
-                add_advice_(outcome, setup, info, references)
-            recording.finish(outcome, references)  # 6. record
+            outcome = _train_and_record(setup, info, progress, recording, train or train_and_evaluate)  # 3 to 6
         return recording.show_summary(outcome, console)
+
+
+def _train_and_record(setup: Setup, info: RunInfo, progress: Progress, recording: Recording, train: Train) -> Outcome:
+    references = None
+    try:
+        baselines = find_baselines(setup, progress, recording.curves.folder)  # 3. baselines: find or train, time, store
+        recording.track_baseline(baselines.references)
+        outcome = train(setup, info, progress, recording.curves)  # 4 and 5
+    except (Exception, KeyboardInterrupt) as failure:
+        outcome = make_failed_outcome(info, failure)
+    else:
+        outcome = baselines.train_late(outcome, recording.keep_results)  # those that need the run's length
+        outcome = baselines.time_again(outcome, recording.keep_results)  # repeats a short real run
+        outcome = baselines.add_speedups(outcome)
+        references = baselines.references
+        add_advice_(outcome, setup, info, references)
+    recording.finish(outcome, references)  # 6. record
+    return outcome
 
 
 def train_and_evaluate(setup: Setup, info: RunInfo, progress: Progress, curves: Curves) -> Outcome:
@@ -83,26 +87,8 @@ def train_and_evaluate(setup: Setup, info: RunInfo, progress: Progress, curves: 
 
 
 def execute_and_record(
-    setup: Setup,
-    info: RunInfo,
-    notices: list[str],
-    directory: Path,
-    progress: Progress,
-    curves: Curves | None = None,
-    resumes: bool = False,
+    setup: Setup, info: RunInfo, notices: list[str], directory: Path, progress: Progress, resumes: bool = False
 ) -> Outcome:
     """Do steps 3 to 6 for a checked setup, without a tracker or a printed summary. A failure is in the outcome."""
     recording = Recording(setup, info, notices, directory, resumes)
-    curves = curves or recording.curves
-    try:
-        baselines = find_baselines(setup, progress, curves.folder)
-        outcome = execute_setup(setup, info, info.name, progress, curves)
-    except (Exception, KeyboardInterrupt) as failure:
-        outcome = make_failed_outcome(info, failure)
-    else:
-        outcome = baselines.train_late(outcome, recording.keep_results)
-        outcome = baselines.time_again(outcome, recording.keep_results)
-        outcome = baselines.add_speedups(outcome)
-        add_advice_(outcome, setup, info, baselines.references)
-    recording.finish(outcome)
-    return outcome
+    return _train_and_record(setup, info, progress, recording, train_and_evaluate)

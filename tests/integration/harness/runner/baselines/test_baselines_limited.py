@@ -195,9 +195,8 @@ def test_a_baselines_measured_pace_excludes_the_start_and_evaluation_pauses(monk
 def test_a_baseline_whose_pace_is_too_slow_is_ended_and_measured_briefly(job, monkeypatch, chosen):
     for name, value in (("PILOT_S", 0.05), ("LONG_S", 0.0)):
         monkeypatch.setattr(size, name, value)
-    monkeypatch.setattr(
-        run, "execute_setup", lambda own, *rest, **_: training.execute_setup(size.shorten_run(own), *rest)
-    )
+    train = run.train_and_evaluate
+    monkeypatch.setattr(run, "train_and_evaluate", lambda whole, *rest: train(size.shorten_run(whole), *rest))
     summary = job("hardware=cpu", "budget.epochs=100000", *chosen, *["algorithm.batch_size=1"] * (len(chosen) > 1))
     assert job.outcome.failure is None and "it would take" in summary["speedup/baseline_limit"]
     assert "speedup/throughput" in summary and len([*(job.root / "baselines").iterdir()]) == 2

@@ -62,7 +62,7 @@ def test_a_repetition_times_the_same_work_as_the_run(tmp_path, chosen):
 def machine(monkeypatch, _any_clock):
     """Treat every run as long. Return a machine whose repetitions give `timing`, with a log of them and of the runs."""
     machine = SimpleNamespace(timing=repetition.Timing(3.0, 0.0), log=[])
-    execute_setup = running.execute_setup
+    train_and_evaluate = running.train_and_evaluate
 
     def repeat(span, update):
         machine.log.append(span.setup.choices["algorithm"])
@@ -72,11 +72,11 @@ def machine(monkeypatch, _any_clock):
 
     def execute(*arguments):
         machine.log.append("the run")
-        return execute_setup(*arguments)
+        return train_and_evaluate(*arguments)
 
     monkeypatch.setattr(repetition, "SHORT_S", 0.0)
     monkeypatch.setattr(repetition.Span, "repeat", repeat)
-    monkeypatch.setattr(running, "execute_setup", execute)
+    monkeypatch.setattr(running, "train_and_evaluate", execute)
     return machine
 
 
