@@ -133,7 +133,7 @@ def test_a_baseline_runs_again_when_code_in_a_user_package_named_like_ours_chang
 def launched(folder, files, hardware):
     write(folder, files)
     return module(
-        "twinclock", "launch", "--hardware", hardware, "--num-workers", "1", "tracking=none", folder / "train.py"
+        "harness.commands.launch", "--hardware", hardware, "--num-workers", "1", "tracking=none", folder / "train.py"
     )
 
 
