@@ -21,8 +21,10 @@ from statistics import fmean, geometric_mean, median
 
 from experiments.benchmarks.speedups import set_up_run, train_setup
 from harness.compare.verdict.judge import Times, judge
-from harness.records.metrics import Summary, compare
+from harness.records.baselines import Reference
+from harness.records.metrics import Summary
 from harness.records.noise import Noise
+from harness.records.speedup import Speedup
 from harness.runner.baselines.setups import make_baseline
 
 PROBLEMS = ("mnist1d", "cnn", "digits_mlp", "least_squares")
@@ -37,10 +39,10 @@ def train_seeds(overrides: Sequence[str], num_seeds: int) -> dict[str, list[Summ
     summaries: dict[str, list[Summary]] = {name: [] for name in ALGORITHMS}
     for seed in range(num_seeds):
         setups = {name: set_up_run(f"algorithm={name}", *COMMON, *overrides, f"seed={seed}") for name in ALGORITHMS}
-        baseline = train_setup(make_baseline(setups[ALGORITHMS[0]]))
+        baseline = Reference(rows=[], summary=train_setup(make_baseline(setups[ALGORITHMS[0]])))
         for name, setup in setups.items():
             summary = train_setup(setup)
-            summary |= compare(summary, baseline)
+            summary |= Speedup(Reference(rows=[], summary=summary), baseline).summarize()
             if SPEEDUP not in summary:
                 raise SystemExit(f"{name} or its baseline missed the target with {' '.join(overrides)} seed={seed}")
             summaries[name].append(summary)

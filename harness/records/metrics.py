@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from harness.errors import require
 from harness.records.noise import Noise, estimate_curve_margin, estimate_margin
-from harness.records.time_scale import RECORD_AGE, find_median_factor, get_factor, scale_times
+from harness.records.time_scale import RECORD_AGE
 from harness.target import BASELINE_NOISE, KEYS, NOISE, NOISY, Target
 
 if TYPE_CHECKING:
@@ -177,22 +177,6 @@ def retarget(summary: Summary, rows: Sequence[Row], target_loss: Target | float 
     if target_entries and all(summary.get(key) == target_entries.get(key) for key in defining_keys):
         return summary
     return {key: value for key, value in summary.items() if key not in KEYS} | target_entries
-
-
-def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None = None) -> Summary:
-    """Return `compare_at_target` of two recorded summaries, both scaled to the speeds that the run has measured.
-
-    Args:
-        self_baseline: summary of the same algorithm on one worker, or None.
-    """
-    scaled = scale_times(summary, find_median_factor(summary))
-    scaled_baseline = scale_times(baseline, get_factor(summary, baseline["run/id"]) or 1.0)
-    entries = compare_at_target(scaled, scaled_baseline)
-    if self_baseline is not None:
-        span, ratio = _compare_throughput(summary, self_baseline)
-        if ratio is not None:
-            entries |= {"speedup/self": ratio, "speedup/self_over": span}
-    return entries
 
 
 def compare_at_target(summary: Mapping[str, Any], baseline: Mapping[str, Any]) -> Summary:

@@ -4,8 +4,11 @@ import json
 
 from run_folders import write_run
 
-from harness.records.metrics import compare, rates
+from harness.records.baselines import Reference
+from harness.records.metrics import rates
 from harness.records.record import Record
+from harness.records.speedup import Speedup
+from harness.records.time_scale import find_median_factor, get_factor
 from harness.target import Target
 
 SAMPLES = 1000  # of an epoch
@@ -34,7 +37,10 @@ def write_trained(folder, algorithm, rows, baseline=None, target=None, config=No
     summary = last | rates(last["progress/sample"], last["progress/update"], last["time/run_s"], SAMPLES)
     summary |= target.summary(rows) | record.summary()
     if baseline is not None:
-        summary |= compare(summary, Record(baseline).summary())
+        run = Reference([], summary).apply_timings([find_median_factor(summary)])
+        recorded = Record(baseline).summary()
+        factor = get_factor(summary, recorded["run/id"]) or 1.0
+        summary |= Speedup(run, Reference([], recorded).apply_timings([factor])).summarize()
     record.finish(summary, summary["run/status"])
     return folder
 

@@ -1,5 +1,7 @@
 """The answer of a tuning for one problem and clock: times, speedups and ties, only from runs with fresh seeds.
 
+The speedups and the verdicts are those that the ranking of a sweep gives these runs (ranking.py).
+
 `--json` writes an entry for each row, best first. Predictions and fits are only in `results.json`. An entry has:
 
     algorithm, num_workers, hardware, problem, target, clock   which row it is; `varied` has its other swept settings
@@ -14,23 +16,27 @@
     command, error               the command that repeats the first run, and why the row has no time
 """
 
-import math
 import shlex
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 from harness.commands.tune.executing import as_overrides
+from harness.commands.tune.ranking import join_clocks, rank_runs, read_final_runs
 from harness.commands.tune.study import Winner
-from harness.compare.grouping.statistics import Interval, geometric_mean, ratio, unpaired_ratio
-from harness.compare.verdict.judge import LOST, TIED, UNDECIDED, WON, Times, Verdict, combine_outcomes, judge
+from harness.compare.grouping.statistics import Interval, geometric_mean
+from harness.compare.ranking.best_baseline import TUNED
+from harness.compare.ranking.lines import TARGET, Line
+from harness.compare.ranking.rows import Table
+from harness.compare.reading.run import Run
+from harness.compare.verdict import contests
+from harness.compare.verdict.duels import is_slowdown
+from harness.compare.verdict.judge import LOST, UNDECIDED, WON
 from harness.records.baselines import Reference, add_baselines, shrink_curve
-from harness.records.judging import judge_crossing
-from harness.records.metrics import Summary, compare
-from harness.records.noise import Noise
 from harness.records.record import Record
+from harness.records.speedup import Speedup
 from harness.runner.advice.remedies import merge_overrides
 from harness.runner.baselines.trials import stop_at_target, why_missed
 from harness.runner.checks.streams import suggest_stream_length
@@ -38,7 +44,7 @@ from harness.runner.program.timed_as import describe_sources
 from harness.settings.folders import shown
 from harness.target import is_rough
 from harness.terminal.calls import describe_call
-from harness.terminal.caveats import has_invalid_time, is_disturbed
+from harness.terminal.caveats import is_disturbed
 from harness.terminal.commands import typed
 from harness.tuning.trials import BATCH, RATE
 
@@ -47,31 +53,26 @@ Entry = dict[str, Any]
 
 @dataclass(frozen=True)
 class Measured:
-    """A row's best settings, with the results of their runs with fresh seeds, which the search has not used."""
+    """A row's best settings, with the results of their runs with fresh seeds, which the search has not used.
+
+    Args:
+        runs: the runs that can be read.
+        line: their results in the ranking; None for the baseline, and for a row without runs.
+    """
 
     winner: Winner
+    runs: Sequence[Run]
+    line: Line | None = None
 
     @cached_property
-    def summaries(self) -> dict[int, Summary]:
-        """The summaries of the runs that reached the target and held it, which means that they did not lose it again.
-
-        The keys are seeds. The records decide, since the results of an earlier version do not say if a run held it.
-        """
-        records = {seed: Record(Path(run.record)) for seed, run in self.winner.runs.items() if run.reached}
-        summaries = {seed: judge_crossing(record, record.summary()) for seed, record in records.items()}
-        return {seed: dict(summary) for seed, summary in summaries.items() if "target/lost" not in summary}
+    def summaries(self) -> dict[int, Mapping[str, Any]]:
+        """By seed, the summaries of the runs that reached the target and did not lose it again."""
+        return {run.seed: run.summary for run in self.runs if TARGET in run.summary}
 
     @property
     def is_whole(self) -> bool:
         """Whether every seed reached the target."""
         return 0 < len(self.summaries) == len(self.winner.runs)
-
-    @property
-    def held_frac(self) -> float:
-        """The fraction of the seeds that reached and held the target; 0 if a time is invalid, so that the row loses."""
-        if any(map(has_invalid_time, self.summaries.values())):
-            return 0.0
-        return len(self.summaries) / max(1, len(self.winner.runs))
 
     @property
     def num_workers(self) -> int:
@@ -92,48 +93,17 @@ class Measured:
         return self.batch_size * (1 if self.winner.row.case.is_sequential else batches)
 
     @property
-    def times(self) -> Times:
-        """The times to the target, as the judge takes them. At least one seed must have reached it."""
-        by_seed = {seed: [summary["target/time_s"]] for seed, summary in self.summaries.items()}
-        widths = [summary["target/uncertainty_frac"] for summary in self.summaries.values() if is_rough(summary)]
-        noise = Noise.from_target(next(iter(self.summaries.values())))
-        return Times(by_seed, uncertainty=max(widths, default=0.0), needs_seeds=True, noise=noise)
+    def speedups(self) -> Mapping[str, Interval]:
+        """The `Line.speedups` of the row; empty unless it has a speedup to the target."""
+        return self.line.speedups if self.line and "time_to_target" in self.line.speedups else {}
 
     def samples(self, key: str) -> list[list[float]]:
         """Return `key` of each run that reached the target, nested as `harness.compare.grouping.statistics` expects."""
         return [[summary[key]] for summary in self.summaries.values()]
 
-    def mean(self, key: str = "target/time_s") -> Interval:
+    def mean(self, key: str = TARGET) -> Interval:
         """Return the geometric mean of a value over the seeds that reached the target."""
         return geometric_mean(self.samples(key))
-
-    def over(self, other: Measured, key: str = "target/time_s") -> Interval:
-        """Return the ratio of this row's mean to `other`'s. Runs with equal seeds start alike, so they are paired."""
-        is_paired = self.summaries.keys() == other.summaries.keys()
-        return (ratio if is_paired else unpaired_ratio)(self.samples(key), other.samples(key))
-
-    def order(self) -> tuple[float, float]:
-        """Return a sort key: the fastest row first, and rows in which a seed missed the target last."""
-        return -self.held_frac, self.mean().value if self.summaries else math.inf
-
-    def judge_against(self, other: Measured) -> Verdict | None:
-        """Return the verdict against another row; None unless both hold the target with equally many seeds."""
-        if not self.summaries or self.held_frac != other.held_frac:
-            return None
-        return judge(self.times, other.times)
-
-    def rate_against(self, other: Measured) -> str:
-        """Return `WON`, `TIED`, `UNDECIDED` or `LOST`. The row that holds the target with more seeds wins.
-
-        The exception is a baseline that holds it with fewer seeds but is faster with those: that is undecided.
-        """
-        verdict = self.judge_against(other)
-        if verdict:
-            return verdict.outcome
-        shakier, steadier = sorted((self, other), key=lambda row: row.held_frac)
-        if shakier.winner.row.case.is_sequential and shakier.summaries and shakier.mean().value < steadier.mean().value:
-            return UNDECIDED
-        return WON if self.held_frac > other.held_frac else LOST
 
 
 class Contest:
@@ -145,46 +115,27 @@ class Contest:
     Attributes:
         rows: the tuned rows, the fastest first.
         sequential: the tuned sequential run. `baseline` is the same, but None if none of its seeds reached the target.
+        table: the ranking of the rows; None if none has a run.
     """
 
     def __init__(self, winners: Sequence[Winner], slurm_overrides: Sequence[str] = ()) -> None:
         self._slurm_overrides = slurm_overrides
-        measured = [Measured(winner) for winner in winners]
-        self.rows = sorted((row for row in measured if not row.winner.row.case.is_sequential), key=Measured.order)
+        measured = [Measured(winner, read_final_runs(winner)) for winner in winners]
+        rows = [row for row in measured if not row.winner.row.case.is_sequential]
         (self.sequential,) = (row for row in measured if row.winner.row.case.is_sequential)
         self.baseline = self.sequential if self.sequential.summaries else None
+        self.table = rank_runs([row.runs for row in rows], self.baseline.runs if self.baseline else [])
+        row_by_run = {row.runs[0].id: row for row in rows if row.runs}
+        lines = self.table.lines if self.table else []
+        self.rows = [replace(row_by_run[line.cell.first_run.id], line=line) for line in lines]
+        self.rows += [row for row in rows if not row.runs]
         self.setup = self.rows[0].winner.row.setup
 
-    def loses_to_baseline(self, row: Measured) -> bool:
-        """Return whether the sequential baseline beats a row, or holds the target with more seeds."""
-        return self.baseline is not None and self.baseline.rate_against(row) == WON
-
-    @property
-    def fastest(self) -> Measured:
-        """The first row or the baseline, whichever is faster on average. It need not beat the others."""
-        return min(self.rows[0], self.sequential, key=Measured.order)
-
-    @property
-    def rivals(self) -> list[Measured]:
-        """The competitors of the fastest one."""
-        return [row for row in (*self.rows, self.sequential) if row is not self.fastest]
-
-    @property
-    def seeds_needed(self) -> int:
-        """About how many seeds in all would decide the contest; 0 if it is decided, or if seeds would not help."""
-        verdicts = filter(None, map(self.fastest.judge_against, self.rivals))
-        return max((verdict.seeds_needed for verdict in verdicts), default=0)
-
-    def rate(self, row: Measured) -> str:
-        """Return whether a row has won, tied or lost among all competitors, or is undecided."""
-        if row is self.fastest and row.summaries:
-            return combine_outcomes(map(row.rate_against, self.rivals))
-        outcome = row.rate_against(self.fastest)
-        return outcome if outcome in (TIED, LOST) else UNDECIDED
-
-    def is_tie(self, one: Measured, other: Measured) -> bool:
-        """Return whether two rows hold the target with all seeds, and neither is shown to beat the other."""
-        return one.is_whole and other.is_whole and one.rate_against(other) in (TIED, UNDECIDED)
+    @cached_property
+    def _verdicts(self) -> contests.Contest:
+        """The contest of all rows that have runs. Unlike in a sweep's files, they also compete across conditions."""
+        assert self.table is not None
+        return contests.Contest({}, self.table.lines, TARGET, self.table.design, joins_variants=False)
 
     def entry(self, row: Measured) -> Entry:
         """Return a row as the dictionary that --json writes. Missing values are None."""
@@ -200,29 +151,47 @@ class Contest:
         entry["clock"] = setup.hardware.clock_kind
         entry |= {"learning_rate": dict(winner.settings)[RATE], "tuned": dict(winner.settings)}
         entry |= {"global_batch": row.global_batch, **_describe_times(row)}
-        speedup = baseline.over(row) if baseline and row.summaries else None
-        efficiency = baseline.over(row, "stat/epochs_to_target").value if baseline and speedup else None
-        entry |= _flatten_interval("speedup", speedup) | {"statistical_efficiency": efficiency}
-        entry["throughput_speedup"] = speedup.value / efficiency if speedup and efficiency else None
-        entry["ties_with_best"] = bool(row.summaries) and (row is self.rows[0] or self.is_tie(row, self.rows[0]))
-        entry["loses_to_baseline"] = self.loses_to_baseline(row)
-        entry["outcome"] = self.rate(row)
+        entry |= _describe_speedups(row) | self._describe_verdicts(row)
         entry["baseline"] = baseline and {"tuned": dict(baseline.winner.settings), **_describe_times(baseline)}
         entry["command"] = command(winner, self._slurm_overrides) if winner.runs else None
         return entry | {"error": "" if row.summaries else why_not(row)}
 
     def amend_records(self) -> None:
         """Give each run's record the baseline's run with the same seed, and its speedups over that."""
-        if self.baseline is None:
-            return
-        for seed in self.baseline.summaries:
-            baseline = shrink_curve(Reference.from_record(Record(Path(self.baseline.winner.runs[seed].record))))
-            for row in self.rows:
-                if summary := row.summaries.get(seed):
-                    record = Record(Path(row.winner.runs[seed].record))
-                    add_baselines(record, {"baseline": baseline})
-                    speedups = compare(summary, baseline.summary) | {"speedup/baseline_tuned": True}
-                    record.finish(summary | speedups, summary["run/status"])
+        baselines = {}
+        for run in self.sequential.runs:
+            if run.seed in self.sequential.summaries:
+                baselines[run.seed] = shrink_curve(Reference.from_record(Record(run.directory)))
+        for row in self.rows:
+            for run in row.runs:
+                if run.seed in row.summaries and run.seed in baselines:
+                    record = Record(run.directory)
+                    add_baselines(record, {"baseline": baselines[run.seed]})
+                    speedups = Speedup(run, baselines[run.seed]).summarize()
+                    record.finish({**run.summary, **speedups, TUNED: True}, run.summary["run/status"])
+
+    def _describe_verdicts(self, row: Measured) -> Entry:
+        line = row.line
+        if line is None:
+            return {"ties_with_best": False, "loses_to_baseline": self.baseline is not None, "outcome": LOST}
+        verdicts = self._verdicts
+        outcome = verdicts.result.rate(line)
+        if not outcome and line is verdicts.leader:  # it has no rival
+            outcome = WON
+        elif not outcome:  # no row has held the target with all seeds
+            outcome = UNDECIDED if row.summaries else LOST
+        is_tied = any(line is tied for tied in verdicts.tied)
+        num_held = 0 if line.is_invalid else len(row.summaries)
+        return {
+            "ties_with_best": is_tied or (row is self.rows[0] and bool(row.summaries)),
+            "loses_to_baseline": is_slowdown(line) or num_held < len(self.sequential.summaries),
+            "outcome": outcome,
+        }
+
+
+def rank_winners(of_problem: Sequence[Contest]) -> Table | None:
+    """Return the table of one problem's contests, which differ in their clock; None if no row has a run."""
+    return join_clocks([contest.table for contest in of_problem if contest.table])
 
 
 def command(winner: Winner, slurm_overrides: Sequence[str] = ()) -> str:
@@ -276,6 +245,13 @@ def _describe_times(row: Measured) -> Entry:
     entry["rough"] = any(map(is_rough, row.summaries.values()))
     entry["disturbed"] = any(map(is_disturbed, row.summaries.values()))
     return entry | {"runs": [run.record for run in row.winner.runs.values() if run.record]}
+
+
+def _describe_speedups(row: Measured) -> Entry:
+    entry = _flatten_interval("speedup", row.speedups.get("time_to_target"))
+    for key, name in (("statistical_efficiency", "statistical_efficiency"), ("throughput_speedup", "throughput")):
+        entry[key] = row.speedups[name].value if row.speedups else None
+    return entry
 
 
 def _flatten_interval(name: str, interval: Interval | None, unit: str = "") -> Entry:

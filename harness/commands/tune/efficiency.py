@@ -8,7 +8,7 @@ from harness.compare.text.sentences import counted
 from harness.runner.baselines.setups import make_matching_baseline
 
 WELL_ABOVE = 1.2  # a statistical efficiency from this value on is explained; seeds alone often move it by 10%
-EPOCHS = "stat/epochs_to_target"
+EFFICIENCY = "statistical_efficiency"  # its name in `Measured.speedups`
 
 
 def explain_efficiencies(contest: Contest) -> Iterator[str]:
@@ -16,8 +16,8 @@ def explain_efficiencies(contest: Contest) -> Iterator[str]:
     baseline = contest.baseline
     rows_by_reason: dict[str, list[tuple[float, str]]] = {}
     for row in contest.rows:
-        if baseline and row.summaries and baseline.over(row, EPOCHS).value >= WELL_ABOVE:
-            efficiency_and_name = baseline.over(row, EPOCHS).value, str(row.winner.row)
+        if baseline and row.speedups and row.speedups[EFFICIENCY].value >= WELL_ABOVE:
+            efficiency_and_name = row.speedups[EFFICIENCY].value, str(row.winner.row)
             rows_by_reason.setdefault(_find_reason(row, baseline), []).append(efficiency_and_name)
     for reason, rows in rows_by_reason.items():
         efficiency, name = max(rows)
@@ -34,7 +34,7 @@ def _find_reason(row: Measured, baseline: Measured) -> str:
         return f"{batch}, which needs more samples but takes less time for each"
     if not has_same_optimizer(row, baseline):
         return "the fastest sequential run has another optimizer, schedule or kernel, which needs more samples"
-    if baseline.over(row, EPOCHS).low <= 1:
+    if row.speedups[EFFICIENCY].low <= 1:
         return "these seeds do not distinguish that from 1; use more --seeds"
     if not algorithm.is_sgd or algorithm.decentralised or not algorithm.synchronous:
         return "its update rule is not the baseline's, and needs fewer samples; a sequential run could use it too"

@@ -6,17 +6,17 @@ from dataclasses import replace
 from pathlib import Path
 
 from harness.commands.tune import lines
-from harness.commands.tune.answer import Contest, Measured, describe_repeating_call, why_not
-from harness.commands.tune.panels import rank_winners
+from harness.commands.tune.answer import Contest, describe_repeating_call, rank_winners, why_not
 from harness.commands.tune.study import grouped
-from harness.compare.grouping.design import count_workers
+from harness.compare.ranking.lines import TARGET
 from harness.compare.ranking.rows import Table
 from harness.compare.text.brief import count_further_doubts, show_conclusion, show_ranking
 from harness.compare.text.caveats import list_doubts
-from harness.compare.text.conclusion import list_names
-from harness.compare.text.deciding import LABEL
+from harness.compare.text.deciding import LABEL, describe_open_duels
 from harness.compare.text.doubts import FEW_SEEDS, MISSED_TARGET, Doubt
-from harness.compare.text.sentences import ONE_WORKER
+from harness.compare.verdict.contests import KINDS
+from harness.compare.verdict.more_seeds import count_needed_seeds
+from harness.compare.verdict.recommendations import list_recommendations
 from harness.settings.folders import shown
 from harness.terminal.calls import choose_wording, is_python_caller
 from harness.terminal.commands import typed
@@ -45,7 +45,8 @@ def print_ending(console: Terminal, contests: Sequence[Contest], folder: Path | 
 
 def list_tuning_doubts(contests: Sequence[Contest], ranked: Sequence[Table], folder: Path | None) -> list[Doubt]:
     """Return the ranked doubts about some contests, given the tables of their runs."""
-    doubts = [*_doubt_missing_rows(contests), *_doubt_seeds(contests, folder)]
+    num_seeds = max(len(contest.rows[0].winner.runs) for contest in contests)
+    doubts = [*_doubt_missing_rows(contests), *_doubt_seeds(ranked, num_seeds, folder)]
     doubts += [doubt for doubt in list_doubts(ranked) if doubt.label != LABEL]  # `LABEL` has a sweep's commands
     return sorted(doubts, key=lambda doubt: doubt.rank)
 
@@ -65,20 +66,17 @@ def _doubt_missing_rows(contests: Sequence[Contest]) -> Iterator[Doubt]:
                 yield Doubt(MISSED_TARGET, "no result", f"{row.winner.row} has no result, since {why_not(row)}")
 
 
-def _doubt_seeds(contests: Sequence[Contest], folder: Path | None) -> Iterator[Doubt]:
+def _doubt_seeds(ranked: Sequence[Table], num_seeds: int, folder: Path | None) -> Iterator[Doubt]:
     """Yield a doubt with the command that adds about as many seeds as the undecided contests need, if there are any."""
-    contest = max(contests, key=lambda contest: contest.seeds_needed)
-    needed = contest.seeds_needed
-    num_seeds = len(contest.fastest.winner.runs)
+    contests = []
+    for table in ranked:
+        for kind in KINDS:
+            contests += [choice.contest for choice in list_recommendations(table, kind) if choice.contest.key == TARGET]
+    needed = count_needed_seeds(contests)
     if needed <= num_seeds:
         return
-    rivals = []
-    for rival in contest.rivals:
-        verdict = contest.fastest.judge_against(rival)
-        if verdict and verdict.seeds_needed:
-            rivals.append(_name_row(rival))
-    seeds = "one seed" if num_seeds == 1 else f"{num_seeds} seeds"
-    sentence = f"{seeds} cannot separate {_name_row(contest.fastest)} from {list_names(rivals)}"
+    neediest = max(contests, key=lambda contest: contest.result.seeds_needed)
+    sentence = describe_open_duels([neediest])
     resume = [] if folder is None else [f"resume={shown(folder)}"]
     if folder is None and not is_python_caller():
         yield Doubt(FEW_SEEDS, LABEL, sentence, f"repeat the command with --seeds {needed}")
@@ -86,11 +84,3 @@ def _doubt_seeds(contests: Sequence[Contest], folder: Path | None) -> Iterator[D
     command = f"{typed('tune')} {shlex.join(resume)} --seeds {needed}"
     command = choose_wording(command, "tune", resume, f"seeds={needed}")
     yield Doubt(FEW_SEEDS, LABEL, sentence, f"run about {needed} seeds in all", command)
-
-
-def _name_row(row: Measured) -> str:
-    if row.winner.row.case.is_sequential:
-        return ONE_WORKER
-    name, _hardware, *varied = row.winner.row.series
-    settings = [word for word in varied if not word.startswith(("problem", "target", "weights."))]
-    return f"{' '.join([name, *settings])} on {count_workers(row.num_workers)}"

@@ -10,21 +10,21 @@ import numpy as np
 import plotly.graph_objects as go
 
 from harness.commands.tune import lines as words
-from harness.commands.tune.answer import Contest
+from harness.commands.tune.answer import Contest, rank_winners
 from harness.commands.tune.ending import ABOVE_RANKING, list_tuning_doubts, list_tuning_notes
-from harness.commands.tune.panels import draw_panels, rank_winners
 from harness.commands.tune.recipe_rows import format_command
 from harness.commands.tune.scaling import Scaling
 from harness.commands.tune.study import grouped
 from harness.compare.grouping.statistics import Interval, geometric_mean
 from harness.compare.plots.captions import add_caption, get_caption, get_doubts
+from harness.compare.plots.catalogue import draw_plots, list_plots
 from harness.compare.plots.facets import share_axis
 from harness.compare.plots.lines import Line, Stroke, lines
 from harness.compare.plots.looks import choose_shape
 from harness.compare.plots.style import GREY, INK, Axis, mark_timed, pale
 from harness.compare.ranking.rows import Table
 from harness.compare.reports import report
-from harness.compare.reports.export import Captioned, write_drawn
+from harness.compare.reports.export import Captioned, name_figures, write_drawn
 from harness.compare.reports.html_tables import show_ranking
 from harness.compare.text.answer import list_details, summarize
 from harness.compare.text.brief import NO_RESULT
@@ -62,7 +62,7 @@ def page(answers: Sequence[Answered], folder: Path | None = None) -> str:
             body += report.show_sentences([("conclusion", NO_RESULT), *notes])
         doubts = list_tuning_doubts(contests, [table] if table else [], folder)
         body += report.show_sentences([(doubt.label, doubt.text) for doubt in doubts], "caveats")
-        panels = draw_panels(table)
+        panels = _draw_panels(table)
         body += report.show_figures(panels, drawn)
         details = _list_details(table, panels)
         for contest, scalings in of_problem:
@@ -85,13 +85,20 @@ def write_figures(answers: Sequence[Answered], folder: Path) -> None:
     problems = []
     for of_problem in _group_by_problem(answers):
         contests = [contest for contest, _ in of_problem]
-        captioned = draw_panels(rank_winners(contests)) | _caption_figures(of_problem)
+        captioned = _draw_panels(rank_winners(contests)) | _caption_figures(of_problem)
         problems.append((contests[0].setup.choices["problem"], captioned))
     write_drawn(problems, folder)
 
 
 def _group_by_problem(answers: Sequence[Answered]) -> list[list[Answered]]:
     return grouped(answers, lambda answer: answer[0].rows[0].winner.row.contest[:2])  # by problem and target, not clock
+
+
+def _draw_panels(table: Table | None) -> dict[str, Captioned]:
+    """Return the main figures of a comparison that have data, by name."""
+    if not table:
+        return {}
+    return name_figures(draw_plots(table, [plot for plot in list_plots(table) if plot.is_panel]))
 
 
 def _list_details(table: Table | None, panels: Mapping[str, Captioned]) -> list[tuple[str, str]]:
@@ -198,10 +205,11 @@ def _draw_speedups(
     contest: Contest, scaling: Scaling, name: str, colour: str, shape: str, shift: float
 ) -> Iterator[Line]:
     """Yield an algorithm's measured speedups over its workers, and then the predicted ones as hollow marks."""
-    if contest.baseline is None:
+    rows = [row for row in scaling.rows if row.speedups]
+    if not rows:
         return
-    speedups = [contest.baseline.over(row) for row in scaling.rows]
-    line = _draw_intervals([row.num_workers for row in scaling.rows], speedups, name, colour, shift)
+    speedups = [row.speedups["time_to_target"] for row in rows]
+    line = _draw_intervals([row.num_workers for row in rows], speedups, name, colour, shift)
     stroke: Stroke = "solid" if contest.setup.hardware.kind == "real" else "dash"
     yield replace(line, stroke=stroke, symbol=shape)
     points = [(entry["num_workers"], entry["speedup"]) for entry in scaling.predictions if entry["speedup"]]

@@ -9,7 +9,7 @@ from statistics import geometric_mean
 from algorithms.parts.optimizers.built_in import Momentum, Optimizer, PlainSGD
 from algorithms.parts.optimizers.torch_optimizers import TorchOptimizer
 from harness.commands.tune.answer import Contest, Measured, why_not
-from harness.commands.tune.efficiency import EPOCHS, has_same_optimizer
+from harness.commands.tune.efficiency import has_same_optimizer
 from harness.commands.tune.recipe_rows import is_large_batch_training
 from harness.compare.grouping.statistics import CONFIDENCE, student
 from harness.errors import UserError
@@ -127,7 +127,7 @@ def fit_recipe(contest: Contest) -> Findings:
     rows = [row for row in rows if not _runs_kernel(row)]
     best = baseline
     if has_kernel:  # a native kernel has no batch to tune, so the fastest row of those with the fewest workers is used
-        best = min(rows, key=lambda row: (row.num_workers, row.order()), default=baseline)
+        best = min(rows, key=lambda row: row.num_workers, default=baseline)
     # The rows come fastest first. If several have one batch, the last entry wins: `best`, or else the fastest row.
     by_batch = {row.global_batch: row for row in [*reversed(rows), best] if has_same_optimizer(row, best)}
     by_batch = dict(sorted(by_batch.items()))
@@ -182,7 +182,7 @@ def _find_lowest_failure(row: Measured) -> float:
 def _count_steps(row: Measured) -> list[float]:
     """Return the steps to the target with each seed."""
     steps_per_epoch = row.winner.row.setup.problem.num_samples / row.global_batch
-    return [summary[EPOCHS] * steps_per_epoch for summary in row.summaries.values()]
+    return [summary["stat/epochs_to_target"] * steps_per_epoch for summary in row.summaries.values()]
 
 
 def _get_optimizer(setup: Setup) -> Optimizer:

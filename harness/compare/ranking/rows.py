@@ -201,9 +201,9 @@ def tables(runs: Sequence[Run], metrics: Sequence[str] = (), *, chooses_targets:
     return ranked
 
 
-def rank_against(runs: Sequence[Run], baselines: Sequence[Baseline]) -> Table:
-    """Rank one problem's runs by their time to the target. Their speedups must already be against `baselines`."""
-    return Table(runs[0].problem, TARGET, _make_rows(runs, TARGET, ""), baselines=baselines)
+def rank_against(ranked: Sequence[Cell], baselines: Sequence[Baseline]) -> Table:
+    """Rank one problem's cells by their time to the target. Their speedups must already be against `baselines`."""
+    return Table(ranked[0].problem, TARGET, _make_rows(ranked, TARGET, ""), baselines=baselines)
 
 
 def _rank_problem(problem: str, key: str, runs: Sequence[Run]) -> Table:
@@ -215,7 +215,7 @@ def _rank_problem(problem: str, key: str, runs: Sequence[Run]) -> Table:
         runs = add_caveat_on_autograd(runs)
     elif key in (STEP, SCRIPT_STEP):
         unit = _choose_unit_of_work(runs)
-    return Table(problem, key, _make_rows(runs, key, unit), baselines=baselines, unit=unit)
+    return Table(problem, key, _make_rows(cells(runs), key, unit), baselines=baselines, unit=unit)
 
 
 def _list_lines(rows: Sequence[Row]) -> list[Line]:
@@ -263,9 +263,9 @@ def _choose_ranked_time(run: Run) -> str:
     return TARGET if "target/value" in run.summary else EPOCH
 
 
-def _make_rows(runs: Sequence[Run], key: str, unit: str) -> list[Row]:
+def _make_rows(ranked: Sequence[Cell], key: str, unit: str) -> list[Row]:
     """Return the ranked rows of one problem. A row without a real line gets the nearest measured case."""
-    pairs = twins(cells(runs))
+    pairs = twins(ranked)
     if key:
         rows = [_make_row(pair, pair.cells[0].algorithm, key, unit) for pair in pairs]
     else:

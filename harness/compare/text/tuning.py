@@ -32,7 +32,7 @@ def widen_tune_command(command: str, job: Run, runs: Sequence[Run]) -> str:
             "tune", take_compared_target(changes.get("settings", ()), jobs), changes.get("dropped", ())
         )
     if command not in [run.summary.get(COMMAND) for run in jobs]:
-        # Only a warning has this command. Before 0.13 further sentences could follow it, so it is not parsed.
+        # Only a warning has this command. That is free text, which may go on after it, so it is not parsed.
         return " ".join([command, *map(shlex.quote, take_compared_target([], jobs))])
     by_job = []
     for run in jobs:

@@ -11,7 +11,9 @@ from hardware.base import Execution, WorkerReport
 from harness.core.contract.observation import Observation
 from harness.core.measuring.measures import Conclusion, distributions
 from harness.errors import UserError
-from harness.records.metrics import compare, history, retarget, summarise, time_to_best, to_target
+from harness.records.baselines import Reference
+from harness.records.metrics import history, retarget, summarise, time_to_best, to_target
+from harness.records.speedup import Speedup, compute_speedups
 
 AXES = ("progress/epoch", "progress/sample", "progress/update", "time/run_s", "time/wall_s")
 seconds = st.floats(1e-6, 1e6)
@@ -31,6 +33,14 @@ def summary_of(points, workers=1, target=1.0, run_id="r"):
     execution = Execution(workers=[WorkerReport(rank, points[-1][0], 0, 0, 0, 0) for rank in range(workers)])
     found = summarise(execution, rows_of(points), 100, workers, target)
     return {"run/id": run_id, "run/name": f"name-{run_id}", "run/kind": "real", **found}
+
+
+def compare(summary, baseline):
+    return Speedup(Reference([], summary), Reference([], baseline)).summarize()
+
+
+def make_reference(points, workers=1):
+    return Reference(rows_of(points), summary_of(points, workers))
 
 
 @pytest.mark.parametrize("value", [-1, 10**12])
@@ -189,9 +199,9 @@ def test_runs_that_reach_the_target_are_compared_up_to_it():
 
 
 def test_if_one_run_missed_the_target_the_throughput_of_whole_runs_is_compared():
-    baseline = summary_of([(0, 0, 2), (10, 100, 0)])
-    run = summary_of([(0, 0, 2), (4, 160, 1.5)], workers=2)
-    found = compare(run, baseline, self_baseline=summary_of([(0, 0, 2), (10, 200, 0)]))
+    baseline = make_reference([(0, 0, 2), (10, 100, 0)])
+    run = make_reference([(0, 0, 2), (4, 160, 1.5)], workers=2)
+    found = compute_speedups(run, baseline, alone=make_reference([(0, 0, 2), (10, 200, 0)]), target=1.0)
     assert found["speedup/throughput_over"] == "run"
     assert found["speedup/throughput"] == pytest.approx(4)
     assert (found["speedup/self"], found["speedup/self_over"]) == (pytest.approx(2), "run")
@@ -252,7 +262,7 @@ def test_every_key_is_documented():
     workers = [WorkerReport(0, 10, 1, 1, 1, sent_bytes=8, peak_bytes=1)]
     summary = summarise(Execution(workers=workers), rows_of(points), 100, 1, 1.0)
     named = {"run/id": "a", "run/name": "b", "run/kind": "real", **summary}
-    keys = {*rows_of(points)[1], *named, *compare(named, named, named)}
+    keys = {*rows_of(points)[1], *named, *compute_speedups(Reference(rows_of(points), named), None, None, 1.0)}
     assert not [key for key in keys if f"`{key}`" not in documented]
 
 

@@ -11,9 +11,9 @@ from harness.commands.sweeps.objective import read_objective
 from harness.commands.tune import lines
 from harness.commands.tune.answer import Contest
 from harness.commands.tune.cases import baselines_of, rows_of
+from harness.commands.tune.ending import list_tuning_doubts
 from harness.commands.tune.study import Winner
 from harness.crossing import DECIDING_GROWTH
-from harness.deprecated import tuning_table
 from harness.records.record import Record
 from harness.runner.baselines.trials import try_setup
 from harness.settings.composing import composed
@@ -36,9 +36,9 @@ def row():
     return rows_of(["algorithm=all_reduce", *problem, *workers, "target.loss=0.1", "tracking=files"], [], None)[0][0]
 
 
-def make_winner(folder, row, curves, *settings):
+def make_winner(folder, row, curves, *settings, first_seed=0):
     runs = {}
-    for seed, rows in enumerate(curves):
+    for seed, rows in enumerate(curves, first_seed):
         record = write_trained(folder / f"{seed}", "sgd", rows, seed=seed, workers=1 if row.case.is_sequential else 2)
         runs[seed] = Result(1.0, 1.0, record=str(record), spent_epochs=1.0)
     return Winner(row, None, (*settings, (RATE, 0.1)), runs)
@@ -106,11 +106,12 @@ def test_the_answer_of_a_tuning_has_a_winning_baseline_a_wide_interval_and_the_c
     baseline = make_winner(tmp_path / "baseline", sequential, [curve(4, epoch_s=0.25)] * 2, (BATCH, 64))
     contest = Contest([baseline, make_winner(tmp_path / "row", row, [curve(1), curve(4)])])
     said = dict(lines.sentences(contest, []))
-    assert contest.fastest is contest.baseline and said["baseline"].startswith("sequential, batch_size=64")
+    assert said["baseline"].startswith("sequential, batch_size=64")
     assert said["efficiency"].startswith("2.00 for all_reduce") and "larger batch, 64" in said["efficiency"]
-    (cells,) = tuning_table.table(contest)
-    assert " to " in cells["95% interval"] and " to " in cells["its interval"]
-    assert not contest.entry(contest.rows[0])["loses_to_baseline"] and contest.seeds_needed > 2
+    entry = contest.entry(contest.rows[0])
+    assert entry["speedup_low"] < entry["speedup"] < 1 < entry["speedup_high"] and not entry["loses_to_baseline"]
+    (doubt,) = [doubt for doubt in list_tuning_doubts([contest], [contest.table], tmp_path) if doubt.command]
+    assert "cannot separate one worker from" in doubt.sentence and int(doubt.command.split("--seeds ")[1]) > 2
 
 
 @pytest.mark.parametrize(
@@ -137,7 +138,34 @@ def test_a_winners_command_keeps_the_launcher_of_its_trials(tmp_path, row):
 
 def test_no_slower_row_beats_a_tuned_baseline_that_missed_the_target_with_one_seed(tmp_path, row):
     (sequential,) = baselines_of([row])
-    baseline = make_winner(tmp_path / "baseline", sequential, [curve(2)] * 3)
-    baseline.runs[2] = replace(baseline.runs[2], epochs=math.inf)
+    baseline = make_winner(tmp_path / "baseline", sequential, [curve(2), curve(2), curve(20)])
     contest = Contest([baseline, make_winner(tmp_path / "row", row, [curve(2, epoch_s=3.0)] * 3)])
     assert not contest.baseline.is_whole and contest.entry(contest.rows[0])["outcome"] == "undecided"
+
+
+@pytest.mark.parametrize("first_seed", [0, 100])
+def test_a_tuning_pairs_its_runs_with_the_baseline_as_a_sweep_does(tmp_path, row, first_seed):
+    (sequential,) = baselines_of([row])
+    baseline = make_winner(tmp_path / "baseline", sequential, [curve(2), curve(2.5), curve(5)])
+    winner = make_winner(tmp_path / "row", row, [curve(2, epoch_s=0.25)] * 3, first_seed=first_seed)
+    contest = Contest([baseline, winner])
+    entry = contest.entry(contest.rows[0])
+    baseline_s = 2.5 if first_seed else (2 * 2.5 * 5) ** (1 / 3)  # other seeds than the baseline's meet its median run
+    assert entry["speedup"] == pytest.approx(baseline_s / 0.5) and entry["outcome"] == "won"
+
+
+@pytest.mark.parametrize(
+    ("baseline_needs", "row_needs", "outcome", "loses"),
+    [
+        ((20, 20), (2, 2), "won", False),
+        ((20, 20), (2, 20), "undecided", False),
+        ((20, 20), (20, 20), "lost", False),
+        ((2, 2), (2, 20), "lost", True),
+    ],
+)
+def test_every_row_has_an_outcome_if_seeds_miss_the_target(tmp_path, row, baseline_needs, row_needs, outcome, loses):
+    (sequential,) = baselines_of([row])
+    baseline = make_winner(tmp_path / "baseline", sequential, map(curve, baseline_needs))
+    contest = Contest([baseline, make_winner(tmp_path / "row", row, map(curve, row_needs))])
+    entry = contest.entry(contest.rows[0])
+    assert (entry["outcome"], entry["loses_to_baseline"]) == (outcome, loses)
