@@ -6,13 +6,11 @@ from typing import Any
 
 import numpy as np
 
-from harness.core.measuring import tally
 from harness.core.measuring.tally import Tally, count_values, has_histogram
 from harness.errors import UserError
 from harness.problems.streams.overlap import WHOLE, Hashes, estimate_overlap, find_first_difference
 
 Measures = Mapping[str, Any]  # maps a key of docs/reference/metrics.md to a `Tally`, a list or a `Conclusion`
-MOST_BINS = tally.MOST_BINS
 # These are prefixes, to which a rank appends its number to get keys of its own. `_merge_keys_of_ranks` combines them.
 CHECKSUMS = "checksums of rank "  # the checksums of its parameters, which should be equal on all ranks
 USERS_SUMMARY = "wandb.summary of rank "  # the values that the user's code has put into `wandb.summary`
@@ -79,7 +77,7 @@ def _select_measures(measures: Measures, keys: set[str]) -> Measures:
 def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
     """Return mean, 95th percentile and maximum of every measure over all ranks, given one mapping per rank.
 
-    Integer measures also get a histogram of 0, 1, 2, ... if all values are in [0, `MOST_BINS`). Conclusions are
+    Integer measures also get a histogram of 0, 1, 2, ... if all values are in [0, `tally.MOST_BINS`). Conclusions are
     returned unchanged, except that `CHECKSUMS` become the names of the parameters that differ between ranks.
     `SKETCHES` are compared too. If several ranks have the same kind of warning, or have set the same key of
     `wandb.summary`, the first rank's value counts.
