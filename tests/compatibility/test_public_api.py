@@ -126,3 +126,19 @@ def test_a_removal_has_an_upgrade_step():
     manual = "".join(page.read_text() for page in pages)
     unexplained = find_unexplained(re.findall(r"^\+(\w.*)", history, re.M), read_lines(), manual)
     assert not unexplained, "say in CHANGELOG.md or docs/upgrading.md what replaces these"
+
+
+def test_every_public_signature_can_be_inspected():
+    """An annotation must stay in quotes if it has a name that is imported only for type checkers."""
+    failures = []
+    for name in twinclock.__all__:
+        public = getattr(twinclock, name)
+        members = inspect.getmembers(public, inspect.isfunction) if inspect.isclass(public) else [(name, public)]
+        for member_name, member in members:
+            is_public = member_name == "__init__" or not member_name.startswith("_")
+            if is_public and inspect.isfunction(member):
+                try:
+                    inspect.signature(member)
+                except NameError as error:
+                    failures.append(f"{member.__qualname__}: {error}")
+    assert not failures, "\n".join(sorted(set(failures)))
