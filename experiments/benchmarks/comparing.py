@@ -117,17 +117,17 @@ def time_comparisons(folder: Path) -> dict[str, float]:
     run = template(folder / "runs")
     copy(run, runs)
     copy_grid(run, folder / "grid")
-    table = "-m", "harness.compare", str(runs)
+    table = "-m", "harness.commands.compare", str(runs)
     times_s = {"python_s": seconds("-c", ""), "table_s": seconds(*table)}
     times_s["report_s"] = seconds(*table, "--html", str(folder / "report.html"))
-    grid = "-m", "harness.compare", str(folder / "grid"), "--html", str(folder / "grid.html")
+    grid = "-m", "harness.commands.compare", str(folder / "grid"), "--html", str(folder / "grid.html")
     times_s["grid_report_s"] = seconds(*grid, repeats=3)
     return times_s
 
 
 def compare_checkouts(folder: Path, other: Path) -> dict[str, float]:
     """Return this checkout's time over the other's, for a table at the runs' own target and at a new one."""
-    table = ["-m", "harness.compare", str(copy_with_baselines(folder))]
+    table = ["-m", "harness.commands.compare", str(copy_with_baselines(folder))]
     medians = {}
     for name, options in {"table": [], "new_target": ["--target", "2.2"]}.items():
         ratios = []

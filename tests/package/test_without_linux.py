@@ -71,7 +71,7 @@ def test_a_sample_of_make_test_passes_or_skips_with_a_reason(tmp_path):
 def test_a_simulated_sweep_runs_and_is_compared(tmp_path):
     sweep = ["algorithm=hogwild,local_sgd,parameter_server", "hardware=sim_numa2", "hardware.num_workers=2"]
     run = ["run.py", "-m", *sweep, *SMALL, f"runs_dir={tmp_path}"]
-    for arguments in (run, ["-m", "harness.compare", tmp_path]):
+    for arguments in (run, ["-m", "harness.commands.compare", tmp_path]):
         assert "parameter_server" in run_as_on_macos(*arguments)
 
 
