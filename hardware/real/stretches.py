@@ -45,7 +45,7 @@ class Stretches:
         stop_s: the host time at which the last stretch ended; 0 before the first.
     """
 
-    def __init__(self, run: "_Run") -> None:
+    def __init__(self, run: _Run) -> None:
         num_workers = run.crew.num_workers
         self._run = run
         self.stop_s = 0.0
@@ -64,7 +64,7 @@ class Stretches:
         self._has_work = False  # whether some worker is not done with its last chunk
         self._spare_workers = max(0, num_workers - len(set().union(*run.crew.cpus)))  # beyond one for each CPU
 
-    def train(self, place: "ThreadPlace", job: KernelJob) -> int:
+    def train(self, place: ThreadPlace, job: KernelJob) -> int:
         """Run one worker's job to its end, and return the number of indices that it has visited.
 
         All workers call this, with their clocks paused.
@@ -157,7 +157,7 @@ class Stretches:
             lane[name] = 0
         return self._has_work or any(other.indices for other in self._queues.values())
 
-    def _run_stretch(self, place: "ThreadPlace", job: KernelJob) -> None:
+    def _run_stretch(self, place: ThreadPlace, job: KernelJob) -> None:
         """Train in compiled code, and put that time on the worker's clock."""
         lane = self._lanes[place.rank]
         claims_ns = np.empty(max(0, self._run.crew.events_kept - len(place.steps)), np.int64)
@@ -181,7 +181,7 @@ class Stretches:
             self._seconds += stop_s - start_s
             self.stop_s = stop_s
 
-    def _conclude_stretch(self, place: "ThreadPlace", job: KernelJob) -> None:
+    def _conclude_stretch(self, place: ThreadPlace, job: KernelJob) -> None:
         """Count the samples of all workers, decide how far to plan ahead, and let the runner evaluate."""
         run = self._run
         lanes = self._lanes

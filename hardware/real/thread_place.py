@@ -44,7 +44,7 @@ class ThreadPlace(HostPlace):
 
     runs_jobs = True  # it can run a whole loop over chunks in compiled code; see `run_job`
 
-    def __init__(self, rank: int, run: "_Run") -> None:
+    def __init__(self, rank: int, run: _Run) -> None:
         self.rank = rank
         self.num_workers = run.crew.num_workers
         self.node = run.crew.nodes[rank]

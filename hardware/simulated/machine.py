@@ -57,7 +57,7 @@ class Simulated(Description):
         self,
         seed: int,
         named: Callable[[int], str] = "rank {}".format,
-        symmetry: "Symmetry | None" = None,
+        symmetry: Symmetry | None = None,
         num_servers: int = 0,
         replays: bool = False,
     ) -> Simulation:

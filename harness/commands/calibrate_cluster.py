@@ -51,7 +51,7 @@ def run_cluster_calibration(folder: Path, name: str) -> int:
     return status
 
 
-def _print_results(cluster: "Cluster", folder: Path, name: str) -> None:
+def _print_results(cluster: Cluster, folder: Path, name: str) -> None:
     fitted = cluster.constants["network.bandwidth_bytes_per_s"]
     bandwidth = fitted.value
     print(f"\nbandwidth   {bandwidth / 1e6:,.2f} MB/s ({8 * bandwidth / 1e6:,.1f} Mb/s) on the wire, in each direction")

@@ -82,7 +82,7 @@ def number(cell: str, style: str) -> float:
 
 
 def numeric_columns(
-    table: "Columns", names: Collection[str], decimal: str, required: bool, usual: Collection[str] = ()
+    table: Columns, names: Collection[str], decimal: str, required: bool, usual: Collection[str] = ()
 ) -> tuple[dict[str, np.ndarray], set[str]]:
     """Parse the named columns in which most cells are numbers, except columns of codes like `4711` and `B/7 12`.
 
@@ -108,7 +108,7 @@ def numeric_columns(
     return {name: _choose_reading(table, name, by_style, proven) for name, by_style in readings.items()}, proven
 
 
-def _parse_in_each_style(table: "Columns", name: str, decimal: str, required: bool) -> dict[str, np.ndarray]:
+def _parse_in_each_style(table: Columns, name: str, decimal: str, required: bool) -> dict[str, np.ndarray]:
     """Return a column's values in each decimal style that fits all its cells; empty for a column of text."""
     cells = table.cells[name]
     decimal = "point" if name in table.typed else decimal
@@ -147,7 +147,7 @@ def _are_codes(name: str, numbers: np.ndarray, words: np.ndarray) -> bool:
     return sum(bool(_CODE.match(text)) for text in counts) >= max(2, len(counts) / 2)
 
 
-def _check_currency(table: "Columns", name: str, distinct: list[str]) -> None:
+def _check_currency(table: Columns, name: str, distinct: list[str]) -> None:
     if len(signs := set("$€£¥") & set("".join(distinct))) > 1:
         rows = sorted(np.argmax(np.strings.find(table.cells[name], sign) >= 0) for sign in signs)
         first, second = table.cells[name][rows[:2]]
@@ -162,7 +162,7 @@ def numbered_texts(cells: np.ndarray) -> tuple[list[str], np.ndarray]:
     return list(index), np.array([index[text] for text in texts], np.int64)
 
 
-def _choose_reading(table: "Columns", name: str, readings: dict[str, np.ndarray], proven: set[str]) -> np.ndarray:
+def _choose_reading(table: Columns, name: str, readings: dict[str, np.ndarray], proven: set[str]) -> np.ndarray:
     """Return a column's values. If both styles fit and differ, the other columns or the file's separator decide."""
     first, *others = readings.values()
     if not others or np.array_equal(first, others[0], equal_nan=True):

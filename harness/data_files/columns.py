@@ -111,7 +111,7 @@ def _read_csv_columns(path: Path, lines: Iterator[str], start: Start, has_title:
     return Columns(path, start.separator, columns, ends, header[:width], start.is_header, notices=notices)
 
 
-def _convert_frame(path: Path, frame: "pd.DataFrame", counted: str) -> Columns:
+def _convert_frame(path: Path, frame: pd.DataFrame, counted: str) -> Columns:
     from pandas import isna  # noqa: PLC0415 - takes half a second, and workers get the parsed rows
     from pandas.api.types import infer_dtype  # noqa: PLC0415
 

@@ -19,7 +19,7 @@ _CELL_BYTES = 100  # the memory of a cell while it is a Python object
 _CHECKED_EVERY = 1 << 14  # the number of rows between two checks of free memory
 
 
-def read_parquet(path: Path) -> "pd.DataFrame | None":
+def read_parquet(path: Path) -> pd.DataFrame | None:
     """Return the rows of a Parquet file, numbered from 1; None if the file has another format.
 
     Raises:
@@ -58,7 +58,7 @@ def is_json(path: Path, head: Sequence[str]) -> bool:
     return bool(re.search(r"(?m)^\s*[\[{]" if has_json_suffix else r'^\s*(\[\s*)?\{\s*"', "".join(head[:10])))
 
 
-def read_json(path: Path, head: Sequence[str], lines: Iterable[str]) -> tuple["pd.DataFrame", str]:
+def read_json(path: Path, head: Sequence[str], lines: Iterable[str]) -> tuple[pd.DataFrame, str]:
     """Return a file's objects, indexed from 1, and whether that index counts each "line" or each "row".
 
     `pandas.read_json` would round numbers, guess dates, and name no line in its errors.

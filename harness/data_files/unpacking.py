@@ -37,7 +37,7 @@ _OTHERS = {
 _TAR = slice(257, 262)  # the position of a tar archive's signature
 
 
-def unpacked(file: IO[bytes], allowed: bytes = b"") -> "io.BufferedReader[Any]":
+def unpacked(file: IO[bytes], allowed: bytes = b"") -> io.BufferedReader[Any]:
     """Return the decompressed bytes of a file, also if it was compressed more than once.
 
     Args:
@@ -48,7 +48,7 @@ def unpacked(file: IO[bytes], allowed: bytes = b"") -> "io.BufferedReader[Any]":
         DAMAGE: now or while the bytes are read, if the file is damaged.
     """
     while True:
-        stream: "io.BufferedReader[Any]" = io.BufferedReader(cast(io.RawIOBase, file))
+        stream: io.BufferedReader[Any] = io.BufferedReader(cast(io.RawIOBase, file))
         head = stream.peek(_TAR.stop)
         for begin, refusal in _OTHERS.items():
             if head.startswith(begin) and begin != allowed:

@@ -228,7 +228,7 @@ class Problem(Component, ABC):
         return math.ceil(tokens / self.tokens_per_sample) if self.tokens_per_sample else None
 
     @cached_property
-    def training_stream(self) -> "Stream | None":
+    def training_stream(self) -> Stream | None:
         """The training set if it is iterable-only, else None. Indices are then stream positions, across epochs."""
         return None
 

@@ -20,14 +20,14 @@ if TYPE_CHECKING:
 class Batch:
     """Samples whose rows came from a data server. Algorithms can use a `Batch` like a tensor of indices."""
 
-    problem: "Problem"
+    problem: Problem
     rows: tuple[torch.Tensor, ...]  # the result of `problem.gather`
     size: int  # the number of samples
 
     def __len__(self) -> int:
         return self.size
 
-    def tensor_split(self, parts: int) -> list["Batch"]:
+    def tensor_split(self, parts: int) -> list[Batch]:
         """Cut the batch as torch cuts a tensor: sizes differ by one at most, larger pieces come first."""
         batches = []
         start = 0
@@ -45,7 +45,7 @@ Layout = list[tuple[tuple[int, ...], torch.dtype]]  # shapes and dtypes of rows
 class RowReader(Protocol):
     """The object that reads a worker's batches; see harness/core/worker/samples/reader.py."""
 
-    def rows(self, problem: "Problem", samples: torch.Tensor) -> tuple[torch.Tensor, ...] | None:
+    def rows(self, problem: Problem, samples: torch.Tensor) -> tuple[torch.Tensor, ...] | None:
         """Return the rows of some samples; None if they are not part of a batch that the worker has been given."""
 
     def readings(self) -> list[int]:
@@ -69,13 +69,13 @@ def read_by(reader: RowReader) -> Iterator[None]:
         _thread.reader = before
 
 
-def rows_from_reader(problem: "Problem", samples: torch.Tensor) -> tuple[torch.Tensor, ...] | None:
+def rows_from_reader(problem: Problem, samples: torch.Tensor) -> tuple[torch.Tensor, ...] | None:
     """Return the samples' rows from the calling thread's reader; None if no reader has them."""
     reader: RowReader | None = getattr(_thread, "reader", None)
     return None if reader is None else reader.rows(problem, samples)
 
 
-def read_rows(problem: "Problem", samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
+def read_rows(problem: Problem, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
     """Return the samples' rows on their device, from the calling thread's reader if that reader has them."""
     rows = rows_from_reader(problem, samples)
     if rows is not None:

@@ -58,7 +58,7 @@ class DryRunMode(NamedTuple):
     shares_activations: bool = False
 
 
-def get_dry_run_results(problem: "Problem") -> dict[tuple, Any]:
+def get_dry_run_results(problem: Problem) -> dict[tuple, Any]:
     """Return the table in which a problem keeps the results of its dry runs."""
     return vars(problem).setdefault("_dry_runs", {})
 
@@ -67,7 +67,7 @@ def cached_on_problem[Function: Callable[..., Any]](function: Function) -> Funct
     """Cache a function's results on its first argument, a problem. The other arguments are positional and hashable."""
 
     @wraps(function)
-    def cached(problem: "Problem", *arguments: Any) -> Any:
+    def cached(problem: Problem, *arguments: Any) -> Any:
         results = get_dry_run_results(problem)
         key = (function.__name__, *arguments)
         if key not in results:
@@ -78,7 +78,7 @@ def cached_on_problem[Function: Callable[..., Any]](function: Function) -> Funct
 
 
 @contextmanager
-def dry_run_model(problem: "Problem", needs_values: bool = False, seed: int = 0) -> Iterator[nn.Module]:
+def dry_run_model(problem: Problem, needs_values: bool = False, seed: int = 0) -> Iterator[nn.Module]:
     """Yield a throwaway model for a dry run. It has fake tensors if the problem is fake.
 
     In the block, `first_samples` and the data of `Problem.loss_reads` are on the model's device.
@@ -92,7 +92,7 @@ def dry_run_model(problem: "Problem", needs_values: bool = False, seed: int = 0)
 
 
 @cached_on_problem
-def choose_dry_run_mode(problem: "Problem") -> DryRunMode:
+def choose_dry_run_mode(problem: Problem) -> DryRunMode:
     """Return the cheapest way in which the model completes a pass. If none works, a later dry run raises the error."""
     devices = list(dict.fromkeys(["cpu", problem._run_device]))  # the CPU, and then the run's device if that differs
     if problem.is_large:
@@ -104,14 +104,14 @@ def choose_dry_run_mode(problem: "Problem") -> DryRunMode:
     return next((mode for mode in modes if _can_complete_pass(problem, mode)), last_resort)
 
 
-def throw_away_model(problem: "Problem", device: torch.device, seed: int) -> nn.Module:
+def throw_away_model(problem: Problem, device: torch.device, seed: int) -> nn.Module:
     """Return a temporary model with real tensors. All layers of a large model share the first layer's weights."""
     if not problem.is_large:
         return problem.build_model(device, seed)
     return with_one_layer(on_meta(problem, seed, device), device)
 
 
-def first_samples(problem: "Problem", count: int = 2) -> torch.Tensor:
+def first_samples(problem: Problem, count: int = 2) -> torch.Tensor:
     """Return the indices of a dry run's samples, those known to have labels first. BatchNorm needs at least two."""
     labelled = problem.loss_terms.labelled
     others = [index % problem.num_samples for index in range(count + len(labelled)) if index not in labelled]
@@ -124,7 +124,7 @@ def on_dry_run_device(tensor: torch.Tensor) -> torch.Tensor:
 
 
 @contextmanager
-def dry_run_on(problem: "Problem", device: torch.device) -> Iterator[None]:
+def dry_run_on(problem: Problem, device: torch.device) -> Iterator[None]:
     """Return a context for a dry run, in which the problem's data are on `device`."""
     with ExitStack() as undo:
         token = _device.set(device)
@@ -140,7 +140,7 @@ def dry_run_on(problem: "Problem", device: torch.device) -> Iterator[None]:
 
 
 @contextmanager
-def isolate_dry_run(problem: "Problem", device: torch.device, seed: int) -> Iterator[None]:
+def isolate_dry_run(problem: Problem, device: torch.device, seed: int) -> Iterator[None]:
     """Return a context in which models are built and run without affecting a rank, a clock or the generators."""
     with (
         _disable_current_modes(),
@@ -155,7 +155,7 @@ def isolate_dry_run(problem: "Problem", device: torch.device, seed: int) -> Iter
 
 
 @contextmanager
-def _provide_model(problem: "Problem", mode: DryRunMode, seed: int) -> Iterator[nn.Module]:
+def _provide_model(problem: Problem, mode: DryRunMode, seed: int) -> Iterator[nn.Module]:
     """Yield a throwaway model of this mode, in a block that is isolated from the run and runs eagerly."""
     device = torch.device(mode.device)
     with isolate_dry_run(problem, device, seed), ExitStack() as stack:
@@ -169,7 +169,7 @@ def _provide_model(problem: "Problem", mode: DryRunMode, seed: int) -> Iterator[
             yield model
 
 
-def _can_complete_pass(problem: "Problem", mode: DryRunMode) -> bool:
+def _can_complete_pass(problem: Problem, mode: DryRunMode) -> bool:
     """Return whether a forward and backward pass works in this mode, and leaves no fake tensor in a buffer."""
     try:
         with _provide_model(problem, mode, 0) as model, warnings.catch_warnings(action="ignore"):
@@ -180,7 +180,7 @@ def _can_complete_pass(problem: "Problem", mode: DryRunMode) -> bool:
         return False
 
 
-def can_take_batch(problem: "Problem", model: nn.Module, samples: torch.Tensor) -> bool:
+def can_take_batch(problem: Problem, model: nn.Module, samples: torch.Tensor) -> bool:
     """Return whether the model of a dry run computes the loss of these samples without an error."""
     try:
         with warnings.catch_warnings(action="ignore"):

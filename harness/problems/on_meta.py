@@ -48,7 +48,7 @@ class ModelFacts(NamedTuple):
     key: str = ""
 
 
-def on_meta(problem: "Problem", seed: int, device: torch.device) -> OnMeta:
+def on_meta(problem: Problem, seed: int, device: torch.device) -> OnMeta:
     """Return the model of `build_model` with its parameters on "meta", and all other tensors on a device.
 
     No rank watches the model for snapshots, and the random generators are unchanged.
@@ -65,7 +65,7 @@ def on_meta(problem: "Problem", seed: int, device: torch.device) -> OnMeta:
     return built
 
 
-def all_on_meta(problem: "Problem") -> nn.Module:
+def all_on_meta(problem: Problem) -> nn.Module:
     """Build the model wholly on "meta", even if `build_model` draws its weights on the CPU for any device."""
     if problem.model_facts.why_whole:
         return on_meta(problem, 0, META).model
@@ -74,18 +74,18 @@ def all_on_meta(problem: "Problem") -> nn.Module:
 
 
 @contextmanager
-def without_large_values(problem: "Problem") -> Iterator[None]:
+def without_large_values(problem: Problem) -> Iterator[None]:
     """Return a context for building a model, in which large tensors are computed only if read, and are not kept."""
     with recorded(hollow_from(problem)) as recording, recording.active():
         yield
 
 
-def hollow_from(problem: "Problem") -> int:
+def hollow_from(problem: Problem) -> int:
     """Return the size in bytes from which a tensor is hollow."""
     return max(problem._large_bytes // _HOLLOW_DIVISOR, 64)
 
 
-def examine(problem: "Problem") -> ModelFacts:
+def examine(problem: Problem) -> ModelFacts:
     """Build a problem's model to find its sizes, on "meta" if it can be built there."""
     with unwatched(), _disable_current_modes():
         try:
@@ -100,7 +100,7 @@ def examine(problem: "Problem") -> ModelFacts:
         return _measure_model(problem, None)._replace(why_whole=f"its constructor fails on meta tensors ({reason})")
 
 
-def _measure_model(problem: "Problem", recording: Recording | None) -> ModelFacts:
+def _measure_model(problem: Problem, recording: Recording | None) -> ModelFacts:
     """Build the model, and return its facts. With a `recording` its large tensors are hollow, and else it is whole."""
     if recording is None:
         model = problem.build_model(CPU, 0)

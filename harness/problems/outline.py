@@ -82,7 +82,7 @@ def _template(problem: Problem) -> nn.Module:
     return model
 
 
-def outlines(problem: "Layered", samples: int, autocast: str | None = None) -> list[Outline]:
+def outlines(problem: Layered, samples: int, autocast: str | None = None) -> list[Outline]:
     """Return the outlines of the chain's layers for a batch of this size. `autocast` names a dtype, or is None."""
     if autocast:  # `problem.outlines` caches only the outlines without autocast
         return _extrapolate_outlines(problem, samples, autocast)
@@ -95,7 +95,7 @@ def outlines(problem: "Layered", samples: int, autocast: str | None = None) -> l
 
 
 @cached_on_problem
-def _trace_on_meta(problem: "Layered", samples: int, opened: frozenset[str]) -> list[Outline]:
+def _trace_on_meta(problem: Layered, samples: int, opened: frozenset[str]) -> list[Outline]:
     """Return each layer's outline for a batch of this many samples, from a pass over tensors without values."""
     shape, dtype = problem.layout(torch.zeros(samples, dtype=torch.int32))[0]  # of the model's input
     with _disable_current_modes():
@@ -104,7 +104,7 @@ def _trace_on_meta(problem: "Layered", samples: int, opened: frozenset[str]) -> 
 
 @cached_on_problem
 def _trace_two_and_three(
-    problem: "Layered", autocast: str | None, opened: frozenset[str]
+    problem: Layered, autocast: str | None, opened: frozenset[str]
 ) -> list[tuple[Outline, Outline]]:
     """Return each layer's outlines for batches of two and three samples, from a dry run that may read values."""
     # Attention runs unfused, since the flop counter misses the CPU's fused operator.
@@ -117,7 +117,7 @@ def _trace_two_and_three(
             return list(zip(two, three, strict=True))
 
 
-def _extrapolate_outlines(problem: "Layered", samples: int, autocast: str | None) -> list[Outline]:
+def _extrapolate_outlines(problem: Layered, samples: int, autocast: str | None) -> list[Outline]:
     """Return each layer's outline for any batch, assuming that its sizes and its cost are linear in the samples."""
     extrapolated = []
     for two, three in _trace_two_and_three(problem, autocast, problem.opened_layers):

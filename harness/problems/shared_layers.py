@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 Gradients = dict[str, torch.Tensor]
 
 
-def examine_copies(problem: "Problem") -> ModelFacts:
+def examine_copies(problem: Problem) -> ModelFacts:
     """Return the facts of a problem's model. If its copies would train differently, no further ones are made."""
     facts = examine(problem)
     if problem._model_copies.shared and (_uses_original(problem) or _do_copies_differ(problem)):
@@ -34,7 +34,7 @@ def examine_copies(problem: "Problem") -> ModelFacts:
     return facts
 
 
-def _do_copies_differ(problem: "Problem") -> bool:
+def _do_copies_differ(problem: Problem) -> bool:
     """Return whether a copy gets other gradients than the original, and the original's own noise is not the cause."""
     copy_gradients = _compute_gradients(problem)
     with lend_originals():  # in this block `build_model` returns the original, and not a copy
@@ -47,7 +47,7 @@ def _do_copies_differ(problem: "Problem") -> bool:
         return _are_equal(_compute_gradients(problem), original_gradients)
 
 
-def _compute_gradients(problem: "Problem") -> Gradients:
+def _compute_gradients(problem: Problem) -> Gradients:
     """Return some elements of each gradient of a new model. The result is empty if the pass fails."""
     try:
         with isolate_dry_run(problem, CPU, seed=0), warnings.catch_warnings(action="ignore"):
@@ -59,7 +59,7 @@ def _compute_gradients(problem: "Problem") -> Gradients:
         return {}
 
 
-def _uses_original(problem: "Problem") -> bool:
+def _uses_original(problem: Problem) -> bool:
     """Return whether the loss of a copy computes with a trainable parameter of the original, or writes to one.
 
     Gradients need not show that: a penalty or a limit on the weights may have no effect on the initial ones.

@@ -97,11 +97,11 @@ class DataPolicy(Component, ABC):
         """Return the number of data servers: ranks beyond the workers and the algorithm's servers."""
         return 0
 
-    def at_hand(self) -> "DataPolicy":
+    def at_hand(self) -> DataPolicy:
         """Return the policy that yields the same samples without data servers."""
         return self
 
-    def parts(self, problem: "Problem", num_workers: int, seed: int) -> list[np.ndarray] | None:
+    def parts(self, problem: Problem, num_workers: int, seed: int) -> list[np.ndarray] | None:
         """Return the samples of every worker, int32, ascending; None if no worker has samples of its own."""
         return None
 

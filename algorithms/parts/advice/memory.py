@@ -18,7 +18,7 @@ class _AdvisingInner(Protocol):
         """Return settings of `algorithm.inner` that save memory, given the number of all workers."""
 
 
-def find_common_savings(algorithm: "Algorithm", problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
+def find_common_savings(algorithm: Algorithm, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
     """Return the savings that apply to any algorithm: a smaller batch, bfloat16, a stateless optimizer, or FSDP."""
     savings = []
     size = algorithm.batch_size

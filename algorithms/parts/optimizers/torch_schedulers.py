@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 _LENGTHS = ("total_steps", "T_max", "num_training_steps")  # arguments that default to the length of the run
 _PERCENT = re.compile(r"\d+(\.\d+)?%")
 # Each worker's schedulers, keyed by the id of the `TorchSchedule` and by the budget in samples.
-_of_workers: "WeakKeyDictionary[Worker, dict[tuple[int, int], Scheduler]]" = WeakKeyDictionary()
+_of_workers: WeakKeyDictionary[Worker, dict[tuple[int, int], Scheduler]] = WeakKeyDictionary()
 
 
 @dataclass(frozen=True)
@@ -101,11 +101,11 @@ class TorchSchedule(Schedule):
         raise UserError(f"{self.name} counts a worker's steps: call schedule.at(worker) in place of schedule.factor")
 
     @override
-    def at(self, worker: "Worker") -> float:
+    def at(self, worker: Worker) -> float:
         return self.after(worker, worker.sampler.elapsed_epochs, worker.sampler.total_epochs)
 
     @override
-    def after(self, worker: "Worker", epochs: float, total_epochs: float) -> float:
+    def after(self, worker: Worker, epochs: float, total_epochs: float) -> float:
         if not worker.sees_values:  # a prediction times a few steps, for which the learning rate does not matter
             return 1.0
         program = worker.program
@@ -154,7 +154,7 @@ class Scheduler:
     _rate: ScheduledRate  # the factor of the learning rate at that count
 
     def __init__(
-        self, schedule: TorchSchedule, algorithm: "Algorithm", problem: "Problem", step_samples: int, budget: int
+        self, schedule: TorchSchedule, algorithm: Algorithm, problem: Problem, step_samples: int, budget: int
     ) -> None:
         self._schedule = schedule
         self._learning_rate = algorithm.learning_rate
@@ -314,7 +314,7 @@ def _is_needed(parameter: inspect.Parameter) -> bool:
     return parameter.default is parameter.empty and not is_variable
 
 
-def _find_trainable_shapes(problem: "Problem") -> Mapping[str, torch.Size]:
+def _find_trainable_shapes(problem: Problem) -> Mapping[str, torch.Size]:
     if not problem.is_fake:
         return problem.traits.shapes
     parameters = shapes_of(problem).named_parameters()

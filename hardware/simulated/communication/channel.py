@@ -55,7 +55,7 @@ class Channel:
             collectives.
     """
 
-    def __init__(self, fabric: "Fabric", ranks: Sequence[int]) -> None:
+    def __init__(self, fabric: Fabric, ranks: Sequence[int]) -> None:
         self.ranks = ranks
         self.members: dict[int, GlooThreads | None] = {}
         self.sizing = fabric.sizing  # `Messages` reads it here

@@ -45,7 +45,7 @@ class Exchange:
         parts: by index, the parts of the ranks that have called.
     """
 
-    def __init__(self, ranks: Sequence[int], carry: "Carry", is_permutation: bool = False) -> None:
+    def __init__(self, ranks: Sequence[int], carry: Carry, is_permutation: bool = False) -> None:
         self.ranks = ranks
         self._carry = carry
         self.is_permutation = is_permutation
@@ -136,8 +136,8 @@ class Part:
         size_bytes: int,
         description: str,
         lane: Hashable,
-        why: "Callable[[Part, float], str]",
-        breaks: "Callable[[Part], list[tuple[float, int]]]",
+        why: Callable[[Part, float], str],
+        breaks: Callable[[Part], list[tuple[float, int]]],
         exchange: Exchange | None = None,
         gives: bool = False,
         peer: int | None = None,
@@ -243,7 +243,7 @@ class Post:
     part: Part
     place: object
 
-    def matches(self, other: "Post") -> bool:
+    def matches(self, other: Post) -> bool:
         """Return whether `other` is the opposite side of the same message."""
         if self.sends == other.sends or self.tag != other.tag:
             return False

@@ -25,7 +25,7 @@ UNCONNECTED = "all ranks must take part in the first call of an NCCL group: call
 class Mailbox:
     """Holds the sends and receives of one group that are not matched yet."""
 
-    def __init__(self, fabric: "Fabric", ranks: Sequence[int]) -> None:
+    def __init__(self, fabric: Fabric, ranks: Sequence[int]) -> None:
         self._fabric = fabric
         self._ranks = ranks  # global ranks, by rank in the group
         self._sends = defaultdict[int | None, list[Post]](list)  # keyed by the receiver, like the receives

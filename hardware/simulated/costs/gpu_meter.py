@@ -40,11 +40,11 @@ class GpuMeter(Meter):
 
     def __init__(
         self,
-        roofline: "Roofline",
-        charge: "Charge",
+        roofline: Roofline,
+        charge: Charge,
         read: Callable[[], None],
         free: Callable[[], bool],
-        made: "Made | None",
+        made: Made | None,
     ) -> None:
         super().__init__(roofline, charge, read, lambda: self._is_hidden or free(), made)
         self.is_fusing = bool(roofline.fused)

@@ -59,7 +59,7 @@ class Rates(NamedTuple):
     is_compiled: bool
 
 
-def price_image_kernel(roofline: "Roofline", operator: Any, inputs: tuple, output: Any) -> float:
+def price_image_kernel(roofline: Roofline, operator: Any, inputs: tuple, output: Any) -> float:
     """Return the seconds that an operator of `IMAGE_KERNELS` runs on a GPU."""
     assert roofline.kernels is not None and roofline.gpu is not None
     packet = operator.overloadpacket

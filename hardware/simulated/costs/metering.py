@@ -61,11 +61,11 @@ class Meter(DispatchMode):
 
     def __init__(
         self,
-        roofline: "Roofline",
-        charge: "Charge",
+        roofline: Roofline,
+        charge: Charge,
         read: Callable[[], None],
         free: Callable[[], bool],
-        made: "Made | None",
+        made: Made | None,
     ) -> None:
         super().__init__()
         self._roofline = roofline

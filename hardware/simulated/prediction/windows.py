@@ -45,7 +45,7 @@ class Window(NamedTuple):
     steps: int
 
 
-def ignore_statistics(steps: Sequence["Steps"], program: Program) -> None:
+def ignore_statistics(steps: Sequence[Steps], program: Program) -> None:
     """Leave small payloads, such as losses, out of the logs of sent bytes, so that they cannot hide a rare exchange."""
     exchanges_in_every_step = program.algorithm.uses_standard_step and not program.algorithm.decentralised
     if not exchanges_in_every_step:
@@ -54,7 +54,7 @@ def ignore_statistics(steps: Sequence["Steps"], program: Program) -> None:
             worker.sent.scalars_bytes = max(SCALARS_BYTES, STATISTICS * num_parameters)
 
 
-def period_of(steps: Sequence["Steps"], program: Program, num_ranks: int, symmetry: Symmetry | None) -> int:
+def period_of(steps: Sequence[Steps], program: Program, num_ranks: int, symmetry: Symmetry | None) -> int:
     """Return the period that the algorithm states, or else the one that its steps show.
 
     Args:
@@ -103,7 +103,7 @@ def _add_translations(group: np.ndarray, symmetry: Symmetry) -> np.ndarray:
     return symmetry.siblings(group)
 
 
-def windows_of(steps: Sequence["Steps"], finish_s: Sequence[float], period: int, program: Program) -> list[Window]:
+def windows_of(steps: Sequence[Steps], finish_s: Sequence[float], period: int, program: Program) -> list[Window]:
     """Return the whole periods of each simulated worker.
 
     A period ends when the step after it begins, since a run may end with messages of its own. A window reaches to the

@@ -32,7 +32,7 @@ class Result:
         simulated: the summary of its simulated run, by the keys of `CALIBRATIONS`.
     """
 
-    case: "Case"
+    case: Case
     num_workers: int
     real: Sequence[Summary]
     simulated: Mapping[str, Summary]

@@ -94,7 +94,7 @@ class PermutedRows:
 
     def __init__(
         self,
-        place: "Place",
+        place: Place,
         kernel: Kernel,
         shares: Mapping[int | None, Share],
         share: Share,

@@ -104,7 +104,7 @@ class Program:
         timetable: when each worker is present; None if all always are.
     """
 
-    algorithm: "Algorithm"
+    algorithm: Algorithm
     problem: Problem
     data: DataPolicy
     seed: int
@@ -119,7 +119,7 @@ class Program:
     chunk: int | None = None
     cuts: Sequence[int] = ()
     most_samples: int = 0
-    timed_as: "Program | None" = None
+    timed_as: Program | None = None
     evaluates_on_workers: bool = False
     weights_folder: str | None = None
     knows_initial_metrics: bool = False

@@ -15,7 +15,7 @@ class RankReceiver(Receiver):
 
     records = True
 
-    def __init__(self, worker: "Worker") -> None:
+    def __init__(self, worker: Worker) -> None:
         super().__init__()
         self._worker = worker
         self._concluded: dict[str, Any] = {}

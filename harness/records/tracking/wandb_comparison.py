@@ -44,13 +44,13 @@ class ComparisonRun:
     name: str
     config: Mapping[str, Any]
     summary: Mapping[str, Any]
-    figures: Mapping[str, "Figure"]
+    figures: Mapping[str, Figure]
     tables: Mapping[str, Sequence[Mapping[str, Any]]] = field(default_factory=dict)
     notes: str | None = None
     group: str | None = None
 
 
-def write_comparison(settings: "WandB", comparison: ComparisonRun) -> tuple[str, Path]:
+def write_comparison(settings: WandB, comparison: ComparisonRun) -> tuple[str, Path]:
     """Write the offline run unless it exists, and return its id and its folder. Call this in `wandb_runs.contained`.
 
     Raises:
@@ -69,7 +69,7 @@ def write_comparison(settings: "WandB", comparison: ComparisonRun) -> tuple[str,
         raise UserError(unwritable(home, error)) from error
 
 
-def _write_run(settings: "WandB", comparison: ComparisonRun, folder: Path) -> str:
+def _write_run(settings: WandB, comparison: ComparisonRun, folder: Path) -> str:
     """Write the files of the run into a new folder, and return the run's id."""
     from harness.core.user_logs import wandb_media  # noqa: PLC0415 - imports wandb
 

@@ -26,7 +26,7 @@ BASELINE_JOB = "baseline"  # the job type of a baseline's run
 OPTIONS = ("algorithm", "hardware", "problem")  # the first tags of a run name its options of these groups
 
 
-def run_fields(settings: "WandB", info: RunInfo, tags: Sequence[str] = ()) -> dict[str, Any]:
+def run_fields(settings: WandB, info: RunInfo, tags: Sequence[str] = ()) -> dict[str, Any]:
     """Return the arguments of `wandb.init` that describe a run, with further `tags`."""
     group = settings.group or info.group
     options = dict(zip(OPTIONS, info.tags, strict=False))

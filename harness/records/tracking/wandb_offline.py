@@ -47,7 +47,7 @@ HEAD_BYTES = 2**18  # this much of a file holds its first record, which has the 
 OF_SERVICE = {wandb_log.STATS, wandb_log.ENVIRONMENT}  # the records of the system's charts, which only W&B can make
 
 
-def folders(settings: "WandB", run_id: str) -> list[Path]:
+def folders(settings: WandB, run_id: str) -> list[Path]:
     """Return the folders that hold a run: the offline one, and one for each time that it was begun online.
 
     A baseline has a folder for each project whose runs use it, and those of other projects are left out.
@@ -65,7 +65,7 @@ def is_baseline(folder: Path, run_id: str) -> bool:
     return _read_run(folder, run_id).get("job_type") == BASELINE_JOB
 
 
-def is_in_project(settings: "WandB", folder: Path, run_id: str) -> bool:
+def is_in_project(settings: WandB, folder: Path, run_id: str) -> bool:
     """Return whether the run in a folder belongs to the project of these settings, as far as its file tells."""
     run = _read_run(folder, run_id)
     has_other_entity = bool(settings.entity and run.get("entity")) and run["entity"] != settings.entity
@@ -95,17 +95,17 @@ def read_start(folder: Path) -> datetime:
     return datetime.strptime(folder.name.partition("run-")[2].partition("-")[0], TIME_FORMAT)
 
 
-def list_offline(settings: "WandB", run_id: str) -> list[Path]:
+def list_offline(settings: WandB, run_id: str) -> list[Path]:
     """Return the offline folders of a run."""
     return [folder for folder in folders(settings, run_id) if folder.name.startswith(PREFIX)]
 
 
-def unsent(settings: "WandB", run_id: str) -> list[Path]:
+def unsent(settings: WandB, run_id: str) -> list[Path]:
     """Return the folders of an offline run that have not been uploaded to any server."""
     return [folder for folder in list_offline(settings, run_id) if not (folder / f"run-{run_id}.wandb.synced").exists()]
 
 
-def describe_offline(settings: "WandB", parts: Sequence[Path]) -> str:
+def describe_offline(settings: WandB, parts: Sequence[Path]) -> str:
     """Return the commands that show and upload an offline run, with paths that work where the user has typed."""
     home = Path(settings.directory, "wandb")
     everything = str(home) if home.is_absolute() else os.path.relpath(home, typed_in())
@@ -128,7 +128,7 @@ class OfflineRun:
         started: when the run began, unless it has an offline folder already.
     """
 
-    def __init__(self, settings: "WandB", info: RunInfo, started: datetime) -> None:
+    def __init__(self, settings: WandB, info: RunInfo, started: datetime) -> None:
         self._settings = settings
         self._info = info
         self._id = settings.run_id(info.id)
@@ -261,7 +261,7 @@ class OfflineRun:
 class OfflineTracker(Tracker):
     """Tracks a run in its offline folder. An error of the disk gives one warning, and never fails the run."""
 
-    def __init__(self, settings: "WandB", info: RunInfo) -> None:
+    def __init__(self, settings: WandB, info: RunInfo) -> None:
         self._run = OfflineRun(settings, info, datetime.now())
         self._info = info
         self._rows: list[Row] = []

@@ -46,7 +46,7 @@ HELD_BACK_S = 10.0  # a shorter real run sends its speedups at its end, when the
 BASELINE_WAIT_S = 30.0  # a baseline's upload is given up after this time, and never goes on during training
 
 
-def begin_run(settings: "WandB", info: RunInfo, resumes: bool) -> Any:
+def begin_run(settings: WandB, info: RunInfo, resumes: bool) -> Any:
     """Begin a run on W&B, or a further part of a resumed one, and set its name, config and chart axes."""
     fields = run_fields(settings, info)
     resume = "allow" if resumes else None
@@ -101,7 +101,7 @@ class RunTracker(Tracker):
     them. `finish` waits for the thread, sends the summary, and writes the run offline unless the server has it all.
     """
 
-    def __init__(self, settings: "WandB") -> None:
+    def __init__(self, settings: WandB) -> None:
         self._settings = settings
         self._run: Any = None  # W&B's run, from the time that it has begun until `finish`
         self._starter: threading.Thread | None = None

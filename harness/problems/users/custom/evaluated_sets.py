@@ -24,7 +24,7 @@ EVALUATION_BYTES = 2**24  # a batch of evaluation grows until its forward pass a
 
 
 @torch.no_grad()
-def evaluate_set(problem: "Supervised", model: nn.Module, name: str, metrics: Mapping[str, Any]) -> dict[str, float]:
+def evaluate_set(problem: Supervised, model: nn.Module, name: str, metrics: Mapping[str, Any]) -> dict[str, float]:
     """Return the loss and the metrics of a fixed random subset of "dataset" or "test_dataset"."""
     batches = problem._batches(name)
     most = problem.evaluated_samples if name == "dataset" else count_tested_samples(problem, problem.evaluated_samples)
@@ -47,7 +47,7 @@ def evaluate_set(problem: "Supervised", model: nn.Module, name: str, metrics: Ma
         return measure(compute, parts, terms, metrics, batches.field)
 
 
-def list_test_set_notes(problem: "Supervised") -> list[str]:
+def list_test_set_notes(problem: Supervised) -> list[str]:
     """Return a note if only a part of the test set is evaluated, and one if that part may differ between runs."""
     if not problem.test_dataset or problem.is_fake:
         return []
@@ -66,7 +66,7 @@ def list_test_set_notes(problem: "Supervised") -> list[str]:
     return notes
 
 
-def _choose_batch_size(problem: "Supervised") -> int:
+def _choose_batch_size(problem: Supervised) -> int:
     """Return `minibatch_size`, or more for a small model whose loss does not depend on the batch size."""
     size = problem.minibatch_size
     if problem.loss_terms.is_mixed and not problem._pools_mixed_loss:  # its value depends on the batch size

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 @cached_on_problem
-def try_first_batch(problem: "Supervised", name: str) -> int:
+def try_first_batch(problem: Supervised, name: str) -> int:
     """Refuse a model, a loss and a dataset that do not fit together. `name` is "dataset" or "test_dataset".
 
     Returns:

@@ -37,7 +37,7 @@ _BUILDERS = {".jsonl": "json", ".json": "json", ".parquet": "parquet", ".arrow":
 class Windows(NamedTuple):
     """Consecutive samples of `problem.context` tokens, the first of which begins at the token `start`."""
 
-    tokens: "Tokens | StreamedTokens"
+    tokens: Tokens | StreamedTokens
     start: int
     num_samples: int
 
@@ -51,7 +51,7 @@ class Corpus(NamedTuple):
     notices: tuple[str, ...] = ()
 
 
-def load_corpus(problem: "CausalLM") -> Corpus:
+def load_corpus(problem: CausalLM) -> Corpus:
     """Return the samples that a problem's settings name.
 
     Raises:
@@ -82,7 +82,7 @@ def load_corpus(problem: "CausalLM") -> Corpus:
     return Corpus(Windows(train, 0, used), Windows(test, start, num_test), joined(reader.stamps), notices)
 
 
-def _count_needed_tokens(problem: "CausalLM") -> int | None:
+def _count_needed_tokens(problem: CausalLM) -> int | None:
     """Return how many tokens give `max_samples` samples, and `evaluated_samples` held-out ones; None for all."""
     if problem.max_samples is None:
         return None
@@ -111,7 +111,7 @@ def between_words(parts: Iterable[str]) -> Iterator[str]:
 class Reader:
     """Turns files and datasets into tokens, and collects their *stamps*: texts that change when the tokens do."""
 
-    def __init__(self, problem: "CausalLM") -> None:
+    def __init__(self, problem: CausalLM) -> None:
         self._problem = problem
         self.stamps: list[str] = []
         self.guessed: dict[int, Path] = {}  # for each guessed token size in bits, the first headerless file with it

@@ -38,7 +38,7 @@ _NAME_A_MODEL = "name a causal language model on the Hugging Face Hub, its folde
 class ModelSource:
     """The model that a problem's settings name. The Hub is asked once; later models come from its local cache."""
 
-    def __init__(self, problem: "CausalLM") -> None:
+    def __init__(self, problem: CausalLM) -> None:
         self._problem = problem
         self._name = os.path.expanduser(problem.model)
         self._options = {"trust_remote_code": problem.trust_remote_code, "revision": problem.revision or "main"}
@@ -256,7 +256,7 @@ def _stamp_model(name: str, revision: str | None, file: str) -> str:
     return Path(library("huggingface_hub").try_to_load_from_cache(name, file, revision=revision)).parent.name  # commit
 
 
-def _check_causal(config: Any, problem: "CausalLM") -> None:
+def _check_causal(config: Any, problem: CausalLM) -> None:
     """Refuse a model that cannot be trained to predict the next token from `problem.context` earlier ones."""
     setting = f"problem.model={problem.model}"
     text = config.get_text_config()

@@ -41,14 +41,14 @@ class StreamedTokens:
         return self.stream[start // self.context]
 
 
-def training_stream(problem: "CausalLM") -> Stream:
+def training_stream(problem: CausalLM) -> Stream:
     """Return the training samples. Without a test set, the first `evaluated_samples` of the split are held out."""
     start = problem.evaluated_samples if _holds_out(problem) else 0
     stop = problem.max_samples and start + problem.max_samples  # None without `max_samples`
     return _open_stream(problem, problem.split, start, stop, problem.epoch_samples or problem.max_samples)
 
 
-def streamed_corpus(problem: "CausalLM", train: Stream) -> Corpus:
+def streamed_corpus(problem: CausalLM, train: Stream) -> Corpus:
     """Return the first samples of the training stream and of the test set, which are evaluated."""
     reader = Reader(problem)
     context = problem.context
@@ -81,7 +81,7 @@ def packed(documents: Iterable[list[int]], context: int) -> Iterator[np.ndarray]
 class _Packed:
     """The windows `start` .. `stop` - 1 of a split, as an iterable dataset."""
 
-    def __init__(self, problem: "CausalLM", split: str, start: int, stop: int | None) -> None:
+    def __init__(self, problem: CausalLM, split: str, start: int, stop: int | None) -> None:
         self._problem = problem
         self._split = split
         self._start = start
@@ -122,7 +122,7 @@ class _PackedShare(_Packed):
     _loaded_rows: Any  # a loaded state of `_own_rows`, kept here since `datasets` returns it only after yielding a row
     _tokens: np.ndarray  # the tokens that were read, from the start of the next window on
 
-    def __init__(self, problem: "CausalLM", split: str, held_out: int) -> None:
+    def __init__(self, problem: CausalLM, split: str, held_out: int) -> None:
         rule = "must be null for a stream with data=sharded, whose shares have no common first samples"
         require(problem.max_samples is None, "problem.max_samples", rule, problem.max_samples)
         super().__init__(problem, split, held_out, None)
@@ -182,11 +182,11 @@ class _PackedShare(_Packed):
         return texts
 
 
-def _open_stream(problem: "CausalLM", split: str, start: int, stop: int | None, length: int | None = None) -> Stream:
+def _open_stream(problem: CausalLM, split: str, start: int, stop: int | None, length: int | None = None) -> Stream:
     make = partial(_Packed, problem.without_data(), split, start, stop)
     make_divided = partial(_PackedShare, problem.without_data(), split, start)
     return Stream(make, "problem.dataset", 0, problem.evaluated_samples, length, make_divided=make_divided)
 
 
-def _holds_out(problem: "CausalLM") -> bool:
+def _holds_out(problem: CausalLM) -> bool:
     return problem.test_fraction > 0 and not (problem.test_path or problem.test_split)

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from harness.problems.users.huggingface.causal_lm import CausalLM
 
 
-def load_tokenizer(problem: "CausalLM") -> Any:
+def load_tokenizer(problem: CausalLM) -> Any:
     """Return the tokenizer; None if the tokens are the bytes of UTF-8. A failure to load it is a `UserError`."""
     if problem.tokenizer == "bytes":
         return None
@@ -27,7 +27,7 @@ def load_tokenizer(problem: "CausalLM") -> Any:
         return _load_named_tokenizer(problem, field, base, None)  # a model of only adapters uses its base's tokenizer
 
 
-def _load_named_tokenizer(problem: "CausalLM", field: str, name: str, revision: str | None) -> Any:
+def _load_named_tokenizer(problem: CausalLM, field: str, name: str, revision: str | None) -> Any:
     name = os.path.expanduser(name)
     auto = library("transformers").AutoTokenizer
     fix = "set problem.tokenizer to a model that has a tokenizer, such as openai-community/gpt2, or to bytes"

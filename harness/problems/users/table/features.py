@@ -72,7 +72,7 @@ class _Users(NamedTuple):
     choices: Sequence[str] = ()
 
 
-def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
+def encode(problem: Table, files: Sequence[Path]) -> Encoded:
     """Read the training file, and the test file if there is one.
 
     Raises:
@@ -154,14 +154,14 @@ def _is_row_number(name: str, values: np.ndarray) -> bool:
     return bool(counts_rows or _ID_NAME.search(name))
 
 
-def _list_all_users(problem: "Table", table: Columns) -> list[str]:
+def _list_all_users(problem: Table, table: Columns) -> list[str]:
     if problem.user is None:
         return []
     spellings = set(table.cells[table.name(str(problem.user), "problem.user")].tolist())
     return sorted(set(map(name_user, spellings)) - {""})
 
 
-def _find_users(problem: "Table", table: Columns, train: np.ndarray) -> _Users:
+def _find_users(problem: Table, table: Columns, train: np.ndarray) -> _Users:
     """Return the users of the training rows, and leave out the rows that have none."""
     if problem.user is None:
         return _Users(train)
@@ -181,14 +181,14 @@ def _find_users(problem: "Table", table: Columns, train: np.ndarray) -> _Users:
     return _Users(train[~is_missing], users[~is_missing], [notice], [*choices, "only rows with users"])
 
 
-def _split(problem: "Table", rows: np.ndarray, first_rows: int) -> tuple[np.ndarray, np.ndarray]:
+def _split(problem: Table, rows: np.ndarray, first_rows: int) -> tuple[np.ndarray, np.ndarray]:
     """Return the training rows and the test rows, each in the order of the files."""
     shuffled = np.random.default_rng(problem.seed).permutation(len(rows))
     is_test = rows >= first_rows if problem.test_path else shuffled < round(problem.test_fraction * len(rows))
     return rows[~is_test], rows[is_test]
 
 
-def _encode_targets(problem: "Table", labels: np.ndarray, count: int) -> tuple[torch.Tensor, int, float]:
+def _encode_targets(problem: Table, labels: np.ndarray, count: int) -> tuple[torch.Tensor, int, float]:
     """Return classes or standardised labels, the number of outputs, and the scale. `count` rows are for training."""
     setting = f"problem.label={problem.label}"
     is_numeric = _is_numeric(labels)
@@ -209,7 +209,7 @@ def _is_quantity(labels: np.ndarray) -> bool:
 
 
 def _check_test_labels(
-    problem: "Table", reading: Reading, train: np.ndarray, test: np.ndarray, has_classes: bool
+    problem: Table, reading: Reading, train: np.ndarray, test: np.ndarray, has_classes: bool
 ) -> list[str]:
     """Refuse a test file with classes that the training file lacks; only warn if they are few and rare."""
     table, test_table = reading.files

@@ -36,7 +36,7 @@ class Reading(NamedTuple):
     choices: list[str]
 
 
-def read(problem: "Table", files: Sequence[Path]) -> Reading:
+def read(problem: Table, files: Sequence[Path]) -> Reading:
     """Read the training file, and the test file if there is one.
 
     Raises:
@@ -107,7 +107,7 @@ def _strip_units(table: Columns, units: dict[str, str]) -> Columns:
     return table._replace(cells=table.cells | {name: without_unit(table.cells[name], units[name]) for name in units})
 
 
-def _read_test_file(problem: "Table", file: Path, table: Columns, label: str, names: list[str]) -> Columns:
+def _read_test_file(problem: Table, file: Path, table: Columns, label: str, names: list[str]) -> Columns:
     """Return the test file's columns, under the names that they have in the training file."""
     test = read_columns(file, label, problem.header)
     if not (table.has_header and test.has_header) and len(test.header) != len(table.header):
