@@ -28,12 +28,10 @@ GIVEN_UP = "run/given_up"
 STOPPED = "run/stopped"
 DECIDED = "target/decided"
 NOISE = "target/noise_frac"
-CLEARER = "target/clearer_value"  # releases up to 0.17 proposed another target here, and in `BASELINE_CLEARER`
 BASELINE_NOISE = "speedup/baseline_noise_frac"
-BASELINE_CLEARER = "speedup/baseline_clearer_value"
 EARLIER_RULE = "target/earlier_rule"  # true if the time to the target comes from the rule of an earlier release
 CROSSING_KEYS: tuple[str, ...] = ("target/time_s", "target/samples_per_s", "target/exchange_s", "target/sent_bytes")
-CROSSING_KEYS += (DECIDED, NOISE, CLEARER, EARLIER_RULE)
+CROSSING_KEYS += (DECIDED, NOISE, EARLIER_RULE)
 CROSSING_KEYS += ("target/uncertainty_frac", "stat/epochs_to_target", "stat/steps_to_target")
 KEYS: tuple[str, ...] = ("target/value", "target/metric", "target/mode", "target/reached", "target/lost")
 KEYS += ("target/advice", *CROSSING_KEYS)
@@ -81,7 +79,7 @@ class Target(Component):
 
     @classmethod
     def of(cls, summary: _Row) -> Target:
-        """Return the target of a recorded run. Runs of earlier versions name no metric."""
+        """Return the target of a recorded run. It is on the training loss unless the summary names a metric."""
         metric = summary.get("target/metric", LOSS)
         return cls(None, metric, summary.get("target/value"), summary.get("target/mode", "min"))
 

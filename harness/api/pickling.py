@@ -19,6 +19,7 @@ from torch.nn.utils import parametrize
 
 from harness.environment.patching import patch
 from harness.environment.torch_private import _inject_new_class, _inject_property
+from harness.records.migrations.names import find_current_name
 
 # The instruction RESUME and its cache, which all code has. Python 3.11 to 3.14 encode them differently from 3.15.
 _RESUME = (lambda: None).__code__.co_code[:4]
@@ -87,6 +88,9 @@ class Unpickler(pickle.Unpickler):
         """Return a global that the pickle names. cloudpickle gets the type of code objects from `_builtin_type`."""
         if (module, name) == (internals.__name__, "_builtin_type"):
             return _find_builtin_type
+        current = find_current_name(f"{module}.{name}")
+        if current != f"{module}.{name}":
+            module, _, name = current.rpartition(".")
         return super().find_class(module, name)
 
 

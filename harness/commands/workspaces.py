@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from harness.commands.dashboard_runs import Tracked, find_baselines, restore_baselines, send_jobs
 from harness.compare.ranking.references import own_id
 from harness.compare.reading.run import Run
-from harness.compare.reading.runs import MANIFEST, Skipped, read_runs, with_readable_rows
+from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
 from harness.compare.reading.settings import WORKERS
 from harness.compare.text.sentences import counted
 from harness.core.user_logs.logged import read_logged
@@ -114,7 +114,7 @@ def _read_unfinished(skipped: Sequence[Skipped]) -> list[Run]:
     runs = []
     for record in (Record(folder.directory) for folder in skipped):
         with suppress(UserError):
-            if record.manifest().keys() >= MANIFEST.keys():  # a refused job has only its settings
+            if "id" in record.manifest():  # a refused job has only its settings
                 runs.append(Run(record.directory, record.manifest(), record.summary()))
     return runs
 
@@ -225,7 +225,7 @@ def _offer_leet(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[st
         yield f"to view     wandb leet {shlex.quote(shown(view))}"
 
 
-def _write_report(tracked: Sequence[Tracked]) -> "ShownReport | None":
+def _write_report(tracked: Sequence[Tracked]) -> ShownReport | None:
     """Write the report's figures and table as an offline run of W&B; None if no run can be compared."""
     try:
         from harness.records.tracking.wandb_workspace import ShownReport  # noqa: PLC0415 - imports wandb
@@ -317,9 +317,9 @@ def _make_workspace(
     tracked: Sequence[Tracked],
     paths: Sequence[str],
     entity: str,
-    report: "ShownReport | None",
+    report: ShownReport | None,
     server_ids: Mapping[str, str],
-) -> "Workspace":
+) -> Workspace:
     """Return the W&B workspace of some runs. `server_ids` maps each uploaded baseline's id to its id on the server."""
     from harness.records.tracking.wandb_workspace import ShownBaseline, ShownRun, build_workspace  # noqa: PLC0415
 

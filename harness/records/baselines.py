@@ -11,20 +11,24 @@ need no correction. A run with checkpoints has further entries, which `runner/ba
 """
 
 import json
+import logging
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cache
 from pathlib import Path
 from statistics import median
 from typing import Any
 
 from harness.environment.hidden import scrubbed
 from harness.records.canonical import to_json
-from harness.records.judging import judge_crossing, judge_evaluations
 from harness.records.metrics import Row, Summary, retarget
+from harness.records.migrations.baselines import Recovery, StoredRun, migrate_baselines_
 from harness.records.record import KEPT_BASELINES, Record
-from harness.records.time_scale import RECORD_AGE, scale_rows, scale_times
+from harness.records.time_scale import BEST_FACTOR, OWN_ID, RECORD_AGE, TIMING_FACTOR, scale_rows, scale_times
 from harness.target import LOSS, Target, in_order
+
+logger = logging.getLogger(__name__)
 
 BEST = "best"
 MOST_BYTES = 95_000  # for one baseline's manifest, summary and curve
@@ -56,13 +60,12 @@ class Reference:
 
     @classmethod
     def from_record(cls, record: Record) -> Reference:
-        """Read a recorded run, with today's rule for its target.
+        """Read a recorded run.
 
         Raises:
             UserError: if one of its files cannot be read.
         """
-        summary = dict(judge_crossing(record, record.summary()))
-        return cls(in_order(record.rows(), record.probes()), summary, manifest=record.manifest())
+        return cls(in_order(record.rows(), record.probes()), record.summary(), manifest=record.manifest())
 
     @classmethod
     def left_out(cls, reason: str) -> Reference:
@@ -112,14 +115,56 @@ class Reference:
         return replace(self, summary=self.summary | {"perf/samples_per_s": samples / total_s})
 
 
+class BaselineReader:
+    """Reads the baselines of some runs. The jobs of a sweep hold copies of one baseline, of which one is read."""
+
+    def __init__(self, runs: Sequence[StoredRun]) -> None:
+        self._recovery = Recovery(runs)
+        self._by_timing: dict[tuple, Reference] = {}
+
+    def find(self, run: StoredRun, baseline_id: str, metric: str = LOSS) -> Reference | None:
+        """Return a run's baseline at the time that the run's command has measured; None if nothing is left of it.
+
+        If the run's folder lacks the baseline, or its curve of `metric`, the result may have no rows.
+        """
+        timing = (baseline_id, *map(run.summary.get, (OWN_ID, TIMING_FACTOR, BEST_FACTOR)))
+        if timing not in self._by_timing:
+            content, _ = _read_file(run.directory / KEPT_BASELINES)
+            by_role = content.get("runs", {})
+            for stored in filter(None, map(by_role.get, (BEST, "baseline"))):  # the last one that fits is kept
+                if stored.manifest.get("id") == baseline_id and any(metric in row for row in stored.rows):
+                    self._by_timing[timing] = stored
+        if timing in self._by_timing:
+            return self._by_timing[timing]
+        entry = self._recovery.find(run, baseline_id)
+        return Reference(**entry) if entry else None
+
+
 def read_baselines(path: Path) -> dict[str, Any]:
-    """Return the entries of a file of baselines, with a `Reference` for each role in `runs`; {} if it is damaged."""
+    """Return the entries of a file of baselines, with a `Reference` for each role in `runs`; {} if there is none.
+
+    A damaged file counts as none, and a warning names it.
+    """
+    content, migrated = _read_file(path)
+    return content and content | {"runs": content["runs"] | migrated}
+
+
+def _read_file(path: Path) -> tuple[dict[str, Any], dict[str, Reference]]:
+    """Return the entries of a file, and apart from these the baselines that a migration has made for a resume."""
     try:
         content = json.loads(path.read_text(encoding="utf-8"))
-        stored = content["runs"] if "runs" in content else {role: content[role] for role in ("baseline", "alone")}
-        return content | {"runs": {role: _decode(entry) for role, entry in stored.items() if entry}}
-    except OSError, ValueError, LookupError, TypeError, AttributeError:
-        return {}
+        migrated = {role: Reference(**entry) for role, entry in migrate_baselines_(content, path).items()}
+        return content | {"runs": {role: _decode(entry) for role, entry in content["runs"].items()}}, migrated
+    except FileNotFoundError:
+        return {}, {}
+    except OSError, ArithmeticError, AttributeError, LookupError, TypeError, ValueError:
+        _report_damage(path.absolute())
+        return {}, {}
+
+
+@cache  # a comparison asks for a file several times
+def _report_damage(path: Path) -> None:
+    logger.warning("%s cannot be read, so its baselines are left out: restore it from a copy, or repeat its run", path)
 
 
 def write_baselines(path: Path, content: Mapping[str, Any]) -> None:
@@ -137,15 +182,6 @@ def add_baselines(record: Record, references: Mapping[str, Reference]) -> None:
     path = record.directory / KEPT_BASELINES
     content = read_baselines(path)
     write_baselines(path, content | {"runs": content.get("runs", {}) | references})
-
-
-def find_stored(record: Record, baseline_id: str) -> Reference | None:
-    """Return the baseline with an id from a run's folder; None if it lacks it, as the runs of earlier releases do."""
-    by_role = read_baselines(record.directory / KEPT_BASELINES).get("runs", {})
-    for role in ("baseline", BEST):
-        if role in by_role and by_role[role].manifest.get("id") == baseline_id:
-            return by_role[role]
-    return None
 
 
 def shrink_curve(reference: Reference) -> Reference:
@@ -210,9 +246,6 @@ def _encode(reference: Reference) -> dict[str, Any]:
 
 
 def _decode(entry: dict[str, Any]) -> Reference:
-    if "curve" not in entry:  # releases up to 0.16 stored rows with their first timing, and no manifest
-        entry["summary"] = dict(judge_evaluations(entry["rows"], entry["summary"]))
-        return Reference(**entry).apply_timings(entry.get("factors", ()))
     curve = entry.pop("curve")
     rows = []
     for values in zip(*curve.values(), strict=True):

@@ -11,9 +11,14 @@ from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any
 
-from harness.records.canonical import find_class_defaults, find_class_name
+from harness.records.canonical import find_class_name
 
 TAGGED = ("algorithm", "hardware", "problem")  # the groups whose options are the first tags of a run
+
+
+def list_option_overrides(manifest: Mapping[str, Any]) -> list[str]:
+    """Return the overrides that choose a run's algorithm, hardware and problem."""
+    return [f"{group}={option}" for group, option in zip(TAGGED, manifest.get("tags", ()), strict=False)]
 
 
 @dataclass(frozen=True)
@@ -25,7 +30,7 @@ class _Node:
 
 
 def complete_settings(manifests: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """Return copies of normalized manifests, in which runs of the same option and class have the same settings.
+    """Return copies of manifests, in which runs of the same option and class have the same settings.
 
     >>> old = {"tags": ["mine"], "config": {"algorithm": {}}}
     >>> new = {"tags": ["mine"], "config": {"algorithm": {"period": 4}}, "defaults": {"algorithm": {"period": 1}}}
@@ -61,7 +66,7 @@ def _add_defaults_(nodes: Sequence[_Node], place: str) -> None:
 
     A run whose class lacked a setting gets the default of the oldest run whose class had it.
     """
-    recorded = [find_class_defaults(node.manifest, place, node.settings) for node in nodes]
+    recorded = [node.manifest.get("defaults", {}).get(place, {}) for node in nodes]
     oldest_defaults: dict[str, Any] = {}  # the first recorded default of each setting
     needed: dict[str, Any] = {}  # the settings that all nodes are to have, each with an example of its value
     for node, defaults in zip(nodes, recorded, strict=True):

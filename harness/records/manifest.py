@@ -19,6 +19,7 @@ from harness.environment.limits import cpu_quota, memory_limit
 from harness.environment.system import allowed_cpus, processor
 from harness.environment.working_directory import project_folder
 from harness.records.canonical import digest
+from harness.records.migrations import formats
 from twinclock_imports import VERSION
 
 PACKAGES = ("twinclock", "torch", "numpy", "numba", "simpy", "wandb", "transformers", "peft")
@@ -139,6 +140,7 @@ def pair_id(algorithm: Any, problem: Any, data: Any, num_workers: int, seed: int
 def manifest(info: RunInfo, notices: Sequence[str]) -> dict[str, Any]:
     """Return the content of `manifest.json`. Each notice says how the run differs from what the user asked for."""
     return {
+        formats.KEY: formats.MANIFEST_FORMAT,
         "id": info.id,
         "name": info.name,
         LABEL: info.label,
@@ -163,11 +165,6 @@ def manifest(info: RunInfo, notices: Sequence[str]) -> dict[str, Any]:
         **({"suited": list(info.suited)} if info.suited else {}),
         **({"num_hosts": info.num_hosts} if info.num_hosts else {}),
     }
-
-
-def read_num_hosts(recorded: Mapping[str, Any]) -> int | None:
-    """Return `RunInfo.num_hosts` from a manifest. Releases before 0.14 have only listed the hosts at a run's end."""
-    return recorded.get("num_hosts") or len(recorded.get("facts", {}).get("hosts", ())) or None
 
 
 def versions() -> dict[str, str]:

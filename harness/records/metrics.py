@@ -29,7 +29,6 @@ if TYPE_CHECKING:
 Row = dict[str, Any]
 Summary = dict[str, Any]
 
-TARGET_KEYS = KEYS
 GLOBAL_BATCH = "run/global_batch"
 SENT_BYTES = "progress/sent_bytes"
 RANGE_KEYS = ("speedup/throughput_min", "speedup/throughput_max")
@@ -38,6 +37,11 @@ COMMON_KEYS: tuple[str, ...] = ("speedup/time_to_common_value", "stat/efficiency
 COMMON_KEYS += ("target/common_value", "target/common_uncertainty_frac")
 INTERVAL_KEYS: tuple[str, ...] = ("speedup/time_to_target_low", "speedup/time_to_target_high")
 INTERVAL_KEYS += ("stat/efficiency_ratio_low", "stat/efficiency_ratio_high")
+# These keys of a summary depend on when its run reached the target.
+AT_TARGET = {"speedup/time_to_target", "stat/efficiency_ratio", "speedup/parallel_efficiency", "speedup/baseline_s"}
+AT_TARGET |= {"speedup/throughput", "speedup/throughput_over", "speedup/self", "speedup/self_over"}
+AT_TARGET |= {"speedup/cause", "speedup/command", "speedup/better_problem", "speedup/advice"}
+AT_TARGET |= {*COMMON_KEYS, *INTERVAL_KEYS, *TIMING_KEYS, BASELINE_NOISE}
 
 
 def history(

@@ -23,32 +23,6 @@ _TIMES = ("time/run_s", "time/exchange_s", "target/time_s", "target/exchange_s",
 _RATES = ("target/samples_per_s", "perf/samples_per_s", "perf/updates_per_s")
 
 
-def get_factor(summary: Mapping[str, Any], baseline_id: str | None) -> float | None:
-    """Return the factor by which a run scales a baseline's recorded times; None if it has none for that baseline."""
-    summary = restore_baseline_times(summary)
-    original_id = summary.get(OWN_ID, summary.get(ID))
-    if baseline_id == original_id:
-        return summary.get(TIMING_FACTOR)
-    return summary.get(BEST_FACTOR) if baseline_id == summary.get(ID) else None
-
-
-def restore_baseline_times(summary: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return a stored summary, repaired if release 0.14 wrote it. Only that release wrote `TIMINGS` without `MEDIAN`.
-
-    It divided the baseline's time and factors by the run's `find_median_factor`, so they are multiplied by it here.
-
-    >>> restore_baseline_times({TIMINGS: [4.0, 1.0, 1.0], "speedup/baseline_s": 8.0})["speedup/baseline_s"]
-    2.0
-    """
-    if TIMINGS not in summary or MEDIAN in summary:
-        return summary
-    restored = {**summary, MEDIAN: median(summary[TIMINGS])}
-    for key in (TIMING_FACTOR, BEST_FACTOR, "speedup/baseline_s"):
-        if key in restored:
-            restored[key] *= find_median_factor(summary)
-    return restored
-
-
 def find_median_factor(summary: Mapping[str, Any]) -> float:
     """Return the median of a run's own timings, divided by its recorded time."""
     timings_s = summary.get(TIMINGS, [1.0])

@@ -1,21 +1,18 @@
 """The identity of a run: its name, and the keys by which twins and baselines find each other."""
 
 from collections.abc import Mapping
-from contextlib import suppress
-from dataclasses import MISSING, Field, fields, is_dataclass
 from typing import Any, cast
 
 from algorithms.parts.combining.rules import find_combining
 from hardware.real.torchrun import Torchrun
-from harness.records.canonical import digest, plain
+from harness.records.canonical import digest
 from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
 from harness.records.tracking import add_destination
 from harness.runner.setup import Setup, describe_component
-from harness.settings.build import class_path, setting_names
 from harness.settings.changed import changed_settings
+from harness.settings.class_defaults import describe_value, list_class_defaults
 from harness.settings.from_environment import recorded_config
 from harness.settings.varied import for_name
-from twinclock_imports.users_modules import is_ours
 
 
 def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> RunInfo:
@@ -28,11 +25,11 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
     algorithm = describe_component(setup.algorithm)  # its class and its settings, for `pair_id`
     algorithm_settings = cast(dict, algorithm[1])
     algorithm_settings.pop("queue_clients", None)  # it only decides the number of workers, and twins differ in it
-    for key in ("all_reduce_gradients", "overlap_gradients"):  # they change no value, and a preset has gained them
+    for key in ("all_reduce_gradients", "overlap_gradients"):  # they change no value
         algorithm_settings.pop(key, None)
     rule = find_combining(setup.algorithm)
     if not rule.is_mean:  # many rules have no settings, so only their classes tell them apart
-        algorithm_settings["combining"] = _describe_value(rule)
+        algorithm_settings["combining"] = describe_value(rule)
     kind = setup.hardware.kind
     choices = setup.choices
     seed = setup.settings.seed
@@ -86,58 +83,14 @@ def describe_defaults(setup: Setup, config: Mapping[str, Any]) -> dict[str, Any]
     config = {**config.get("settings", {}), **config}  # a baseline has its budget and so on under `settings`
     places: dict[str, Any] = {}
     for group, stated in config.items():
-        is_component = group in ("algorithm", "hardware", "problem", "timed_as", "data")
-        places |= _list_defaults(getattr(setup if is_component else setup.settings, group, None), stated, group)
+        places |= list_class_defaults(get_component(setup, group), stated, group)
     return places
 
 
-def _list_defaults(component: Any, stated: Any, place: str) -> dict[str, Any]:
-    """Return the defaults of a component and of its parts. `stated` is its part of the configuration."""
-    if not is_dataclass(type(component)) or not isinstance(stated, Mapping):
-        return {}
-    places: dict[str, Any] = {}
-    for name, field in zip(setting_names(type(component)), fields(component), strict=True):
-        value = getattr(component, field.name)
-        with suppress(TypeError):  # there is no default, or JSON cannot express it
-            default = _describe_value(_find_default(field))
-            is_default = name in stated or default == _describe_value(value)  # otherwise it was derived, or is random
-            # A default that may be a secret is only recorded if the configuration states it anyway.
-            if is_default and (default == stated.get(name) or not _may_be_secret(component, field, default)):
-                places.setdefault(place, {})[name] = default
-        places |= _list_defaults(value, stated.get(name), f"{place}.{name}")
-    return places
-
-
-def _may_be_secret(component: Any, field: Field, default: Any) -> bool:
-    """Return whether a default may hold text from a user's class, such as a token from the environment or a file."""
-    for base in type(component).__mro__:
-        if is_ours(base.__module__) and is_dataclass(base) and field in fields(base):
-            return False
-    return not isinstance(default, int | float | None)
-
-
-def _find_default(field: Field) -> Any:
-    """Return a field's default; `MISSING` if it has none, or if versions without the field behaved differently."""
-    if field.metadata.get("is_reading_option"):
-        return field.metadata["default"]
-    if not field.init or field.metadata.get("is_advisory") or field.metadata.get("earlier", MISSING) is not MISSING:
-        return MISSING
-    if not callable(field.default_factory):
-        return field.default
-    try:
-        return field.default_factory()
-    except Exception:  # a user's factory need not work where the setting is given
-        return MISSING
-
-
-def _describe_value(value: Any) -> Any:
-    """Return a setting's value as a configuration states it."""
-    if not is_dataclass(type(value)):
-        return plain(value)
-    settings = {"_target_": class_path(value)}
-    for name, attribute in setting_names(type(value)).items():
-        settings[name] = _describe_value(getattr(value, attribute))
-    return settings
+def get_component(setup: Setup, group: str) -> Any:
+    """Return what a setup has made of a top-level key of its configuration; None for the tracking or an unknown key."""
+    is_component = group in ("algorithm", "hardware", "problem", "timed_as", "data")
+    return getattr(setup if is_component else setup.settings, group, None)
 
 
 def identify_problem(setup: Setup) -> str:

@@ -15,7 +15,6 @@ from harness.environment.hidden import scrubbed
 from harness.errors import UserError
 from harness.problems.sample_sketch import describe_samples
 from harness.records import users_code
-from harness.records.canonical import find_versions
 from harness.records.dependencies import WrittenFiles
 from harness.records.index import RunIndex
 from harness.records.manifest import RunInfo, manifest
@@ -199,5 +198,4 @@ def _describe_resume(record: Record, setup: Setup, info: RunInfo, notes: list[st
     entries = describe_resumable(setup, info.config, record.directory, earlier.get("code"))
     entries |= describe_identity(info, setup, earlier) | setup.scaling.describe()
     notices = list(dict.fromkeys([*earlier["notices"], *map(scrubbed, notes)]))
-    entries["versions"] = find_versions(earlier)  # today's settings would hide which release began the run
     return entries | {"config": info.config, "defaults": info.defaults, "notices": notices}

@@ -10,6 +10,7 @@ from harness.environment.patching import patch
 from harness.settings.varied import parsed
 
 FLAGS = ("-m", "--multirun", "hydra.mode=MULTIRUN")
+RESUMES = "hydra.sweeper.resume=true"  # ends the command line of a resumed sweep
 
 _create_defaults_list = defaults_list._create_defaults_list
 
@@ -41,6 +42,29 @@ def list_changed_overrides(earlier: Sequence[str], later: Sequence[str]) -> list
     return [override for override in select_last_overrides(later) if override not in in_effect]
 
 
+def read_setting_key(override: str) -> str:
+    """Return the dotted key of the settings that an override changes.
+
+    >>> read_setting_key("++seed=1"), read_setting_key("algorithm/optimizer=adam"), read_setting_key("a/b@a.c=d")
+    ('seed', 'algorithm.optimizer', 'a.c')
+    """
+    return override.partition("=")[0].lstrip("+~").rpartition("@")[2].replace("/", ".")
+
+
+def select_options(arguments: Sequence[str]) -> list[str]:
+    """Return the arguments that may decide a run's algorithm, hardware and problem, without the settings of these.
+
+    >>> select_options(["--config-dir", "study", "algorithm=ddp", "algorithm/optimizer=adam", "seed=1"])
+    ['--config-dir', 'study', 'algorithm=ddp']
+    """
+    selected = []
+    for argument in arguments:
+        key = read_setting_key(argument)
+        if not is_override(argument) or key == "hydra.searchpath" or ("." not in key and key != "seed"):
+            selected.append(argument)
+    return selected
+
+
 def is_sweep(arguments: Sequence[str]) -> bool:
     """Return whether a command line asks for several runs."""
     return any(flag in arguments for flag in FLAGS)
@@ -67,8 +91,8 @@ def without_settings_of_swept(arguments: Sequence[str]) -> list[str]:
     run_arguments = [argument for argument in filter(is_override, arguments) if not of_hydra(argument)]
     overrides = dict(zip(run_arguments, parsed(run_arguments), strict=True))
     varied = {_locate_settings(override) for override in overrides.values() if override.is_sweep_override()}
-    if "algorithm" in varied:
-        varied.add("problem")  # the default problem depends on the algorithm
+    if "algorithm" in varied or RESUMES in arguments:
+        varied.add("problem")  # the default problem depends on the algorithm, and on the sweep's finished jobs
     varied_prefixes = tuple(f"{choice}." for choice in varied)
     # The file of an experiment or a sweep may vary any choice.
     varies_any = any(override.key_or_group in ("experiment", "sweep") for override in overrides.values())

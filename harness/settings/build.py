@@ -25,7 +25,6 @@ from omegaconf.errors import OmegaConfBaseException
 from harness.data_files import reads
 from harness.environment.sizes import check_setting
 from harness.errors import UnknownSetting, UserError, require
-from harness.records.canonical import may_lack_setting
 from harness.rules import annotated_in, check, hints_of
 from harness.settings.folders import found
 from twinclock_imports.users_modules import NameClash
@@ -54,10 +53,6 @@ def build(node: DictConfig, field: str) -> Any:
     hints = {key: hints_of(cls)[name] for key, name in setting_names(cls).items()}
     keys = [key for key in map(str, node) if key != "_target_"]
     values = {key: _read_setting(node, key, _join_keys(field, key), hints.get(key)) for key in keys}
-    if field.startswith(("algorithm", RECIPE_OPTIMIZER)):  # a user's copy of a class may lack settings added since
-        for key in values.keys() - hints.keys():
-            if may_lack_setting(cls, key, node.get(key)):
-                del values[key]
     return instantiate(cls, values, field)
 
 

@@ -1,28 +1,18 @@
 """Tells the defaults of conf/ from the values that a user has chosen, and replaces defaults."""
 
-import json
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from functools import cached_property
-from pathlib import Path
 from typing import Any
 
 from omegaconf import DictConfig, OmegaConf
 
-from harness.settings.folders import CONF, SWEEP_FILE
+from harness.settings.folders import CONF
 from harness.settings.invocation import Invocation
 from harness.settings.options import plain, with_parts
 from harness.settings.users_files import MergedFile, find_written_settings, list_merged_files
 
 ABSENT = object()  # stands for a setting that does not exist, since None is a valid value
-# A mark is a key in a sweep's `SWEEP_FILE`, and stands for some rules that replace defaults. A sweep that began before
-# those rules existed lacks the mark, and so its resumed jobs go on without the rules.
-SWEEP_MARK = "defaults_give_way"
-USERS_MARK = "traces_name_users"
-OWN_DATA_MARK = "defaults_follow_own_data"
-SAVED_NAMES_MARK = "saved_files_keep_their_test_file"
-BATCH_RATE_MARK = "batches_get_their_rate"
-SWEEP_MARKS = (SWEEP_MARK, USERS_MARK, OWN_DATA_MARK, SAVED_NAMES_MARK, BATCH_RATE_MARK)
 REPLACES = " replaces the default, since "  # stands between the setting and the reason in a note
 RESUMING = "resuming from "  # begins the note of a run that goes on
 
@@ -74,6 +64,17 @@ class Defaults:
     def is_typed(self, key: str) -> bool:
         """Return whether the command line names a setting, or one of the settings inside it."""
         return any(f"{typed}.".startswith(f"{key}.") for typed in self._typed)
+
+    def is_in_users_file(self, key: str) -> bool:
+        """Return whether a file outside conf/ has a setting or a part of it, or chooses its class."""
+        if not self.may_change:
+            return True
+        part = key.removesuffix("._target_")
+        return any(part in file.groups or overlaps(key, file.values) for file in self._merged_files if not file.is_ours)
+
+    def count_as_chosen_(self, key: str) -> None:
+        """Let a setting count as the user's choice from now on, so that no rule replaces it."""
+        self._chosen.add(key)
 
     def is_also_chosen(self, key: str) -> bool:
         """Return whether a setting is one of `also_chosen`, as the learning rate of a tuning is."""
@@ -137,22 +138,8 @@ class Defaults:
 
     @cached_property
     def may_change(self) -> bool:
-        """Whether defaults may be replaced: the user's choices are known, and a resumed sweep has `SWEEP_MARK`."""
-        if self._is_job_of_resumed_sweep:
-            return not self.sweep_predates(SWEEP_MARK)
-        return self._invocation.hydra.job.config_name is not None  # None if the run was composed from unknown files
-
-    def sweep_predates(self, mark: str) -> bool:
-        """Return whether the run is a job of a resumed sweep whose file lacks one of `SWEEP_MARKS`."""
-        if not self._is_job_of_resumed_sweep:
-            return False
-        hydra = self._invocation.hydra
-        file = Path(hydra.runtime.cwd, hydra.sweep.dir, SWEEP_FILE)
-        return file.is_file() and mark not in json.loads(file.read_text(encoding="utf-8"))
-
-    @property
-    def _is_job_of_resumed_sweep(self) -> bool:
-        return bool(self._invocation.is_job and self._invocation.hydra.sweeper.get("resume"))
+        """Whether defaults may be replaced, which needs the files and the overrides that the run was composed from."""
+        return self._invocation.hydra.job.config_name is not None
 
     def find_our_value(self, key: str) -> Any:
         """Return a setting as it is written in our file of the innermost option that holds it."""
@@ -169,6 +156,15 @@ class Defaults:
             value = written(plain(file), name)
             return written(with_parts(file, group), name) if value is ABSENT else value
         return written(plain(CONF / "config.yaml"), key)
+
+
+def overlaps(key: str, others: Iterable[str]) -> bool:
+    """Return whether a dotted key is one of some others, lies below one, or holds one.
+
+    >>> overlaps("a.b", ["a"]), overlaps("a.b", ["a.b.c"]), overlaps("a.b", ["a.bc"])
+    (True, True, False)
+    """
+    return any(f"{key}.".startswith(f"{other}.") or other.startswith(f"{key}.") for other in others)
 
 
 def written(settings: Any, key: str) -> Any:

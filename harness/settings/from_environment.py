@@ -17,7 +17,7 @@ from omegaconf.resolvers import oc
 
 from harness.environment.hidden import SHORTEST, hide
 from harness.errors import UserError
-from harness.records.canonical import digest, plain, update_class_name
+from harness.records.canonical import digest, plain
 from harness.rules import hints_of
 
 # The variables that W&B reads itself and displays, so they are not hidden. conf/tracking/wandb.yaml has them too.
@@ -97,8 +97,6 @@ def recorded_config(config: Any, settings: Sequence[FromEnvironment], key: Key =
 def read_again(config: Mapping[str, Any], section: str) -> Any:
     """Return a section of a recorded configuration, with its hidden values read from the current environment.
 
-    Classes that have moved get their current names, so that opening a stored run gives no DeprecationWarning.
-
     Raises:
         UserError: if a variable is not set.
     """
@@ -108,8 +106,6 @@ def read_again(config: Mapping[str, Any], section: str) -> Any:
         return match[1] if match else value
 
     def read(key: Key, value: Any) -> Any:
-        if key[-1] == "_target_" and isinstance(value, str) and not is_hidden(value):
-            return update_class_name(value)
         try:
             return _resolve_setting(OmegaConf.create(mapped(config, unhash)), key) if is_hidden(value) else value
         except OmegaConfBaseException as error:

@@ -67,6 +67,11 @@ class Invocation:
         return "" if self.sweep is None else self.sweep.get("part", "")
 
     @property
+    def sibling(self) -> Any:
+        """The `folder` of a finished job whose defaults this job takes, and the keys `differing`; else None."""
+        return None if self.config is None else OmegaConf.select(self.hydra, "callbacks.report.sibling")
+
+    @property
     def directory(self) -> Path:
         """The run's folder. With `tracking=none` it is the current folder."""
         return Path(self.hydra.runtime.output_dir)

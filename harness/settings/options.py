@@ -9,6 +9,7 @@ from typing import Any, cast
 
 from omegaconf import DictConfig, OmegaConf
 
+from harness.records.migrations.configurations import rename_targets_
 from harness.settings.build import build
 from harness.settings.invocation import Invocation
 from harness.settings.nesting import check_yaml
@@ -103,7 +104,9 @@ def _read_checked_text(path: Path) -> str:
 @functools.cache
 def _parse_yaml(text: str) -> DictConfig:
     """Parse the text of a YAML file, once for each text, because parsing all files of a group takes a second."""
-    return cast(DictConfig, OmegaConf.create(text))
+    node = cast(DictConfig, OmegaConf.create(text))
+    rename_targets_(node)
+    return node
 
 
 def _list_working_options(group: str, works: Any) -> Iterator[str]:

@@ -13,9 +13,9 @@ from hydra.types import RunMode
 from omegaconf import DictConfig, OmegaConf, open_dict, read_write
 
 from harness.errors import UserError
-from harness.records.canonical import differences, is_same_class
+from harness.records.canonical import differences
 from harness.settings import composing  # noqa: F401 - prepares Hydra for the caller's `hydra.compose`
-from harness.settings.arguments import is_override
+from harness.settings.arguments import is_override, read_setting_key, select_options
 from harness.settings.folders import CONF
 from harness.settings.invocation import Invocation, make_current, restored
 from harness.settings.mistakes import MISTAKES
@@ -57,6 +57,14 @@ def composed_as_typed(arguments: Sequence[str]) -> DictConfig | None:
         return None
 
 
+def name_stored_problem(arguments: Sequence[str], stored: str | None) -> list[str]:
+    """Return the override that keeps a stored run's problem, if its command would take another one today; else []."""
+    if stored is None or "problem" in map(read_setting_key, filter(is_override, arguments)):
+        return []
+    config = composed_as_typed(select_options(arguments))
+    return [f"problem={stored}"] if config and config.hydra.runtime.choices.get("problem") != stored else []
+
+
 def composed_command(arguments: Sequence[str]) -> DictConfig:
     """Return the configuration of a single run's command line, without building what it names."""
     return load_command(arguments, RunMode.RUN)[1]
@@ -84,7 +92,7 @@ def _find_nearest_option(node: DictConfig, group: str) -> str:
     options = {file.stem: _convert_to_dict(with_parts(file, group)) for file in files}
     settings = _convert_to_dict(node)
     target = str(settings.get("_target_"))
-    same_class = [name for name, option in options.items() if is_same_class(option.get("_target_", ""), target)]
+    same_class = [name for name, option in options.items() if option.get("_target_") == target]
     if same_class:
         return min(same_class, key=lambda name: len(list(differences(options[name], settings))))
     fix = "use twinclock.run(..., config_dir=FOLDER)"

@@ -172,7 +172,7 @@ def seeded_and_watched(build_model: Callable[..., nn.Module]) -> Callable[..., n
             if isinstance(layer, nn.RNNBase):
                 vars(layer)["flatten_parameters"] = _leave_parameters
         if problem._weights_file is not None and str(device) != "meta":
-            load_weights_(model, problem._weights_file, hint=_suggest_earlier_reading(problem))
+            load_weights_(model, problem._weights_file, hint=_suggest_default_reading(problem))
         if _of_this_rank.get() is not None and str(device) != "meta" and not problem.is_fake:
             watch(model, seed)
         return model
@@ -180,15 +180,15 @@ def seeded_and_watched(build_model: Callable[..., nn.Module]) -> Callable[..., n
     return build
 
 
-def _suggest_earlier_reading(problem: Any) -> str:
-    """Return a clause with the settings that read a problem's files as earlier releases did; "" if it does so."""
+def _suggest_default_reading(problem: Any) -> str:
+    """Return a clause with the settings that read a problem's files as a run without them does; "" if it does so."""
     overrides = []
     for field in fields(problem):
         if not field.metadata.get("is_reading_option") or field.name in problem._inert_settings:
             continue
-        if getattr(problem, field.name) != field.metadata["earlier"]:
-            overrides.append(f"problem.{field.name}={json.dumps(field.metadata['earlier'])}")
-    return f"and add {' '.join(overrides)} if that run used it or is older than the setting" if overrides else ""
+        if getattr(problem, field.name) != field.metadata["default"]:
+            overrides.append(f"problem.{field.name}={json.dumps(field.metadata['default'])}")
+    return f"and add {' '.join(overrides)} if that run used it or lacks the setting" if overrides else ""
 
 
 def watch(model: nn.Module, seed: int, device: torch.device | None = None) -> None:

@@ -14,7 +14,7 @@ from harness.terminal.noisy_target import explain_noisy_target
 from harness.terminal.speedup import FAIR, describe_age
 
 CAVEATS = "run/caveats"
-WARNING = "run/warning"  # the text of all warnings, which is all that earlier releases have stored
+WARNING = "run/warning"  # the text of all warnings
 SPEED_CHANGE = "table/speed_change"  # under these three keys a comparison adds sentences to summaries, in memory only
 MACHINES = "table/machines"
 AUTOGRAD = "table/autograd"
@@ -172,19 +172,10 @@ def _describe_disturbance(summary: Mapping[str, Any], key: str, run: str) -> str
 
 
 def _read_warnings(summary: Mapping[str, Any]) -> list[Caveat]:
-    """Return the stored warnings. Those of scripts, predictions and releases before 0.13 are only a text."""
+    """Return the stored warnings. Those of scripts and predictions are only a text."""
     warnings = []
     for entry in summary.get(CAVEATS, ()):
         if entry["kind"] in WARNING_KINDS:
             warnings.append(Caveat(entry["kind"], entry["sentence"], entry["fix"]))
     text = str(summary.get(WARNING) or "")
-    if join_warnings(warnings) == text:
-        return warnings
-    # Only the text is stored, so its kind is inferred from the wording of those releases, which cannot change any more.
-    kind = "other"
-    if "samples, so that times are wrong" in text:
-        kind = "miscounted"
-    elif "the workers exchanged nothing" in text:
-        kind = NO_EXCHANGE
-    sentence, offer, command = text.partition("; for a fair comparison: ")
-    return [Caveat(kind, sentence, offer.removeprefix("; ") + command)]
+    return warnings if join_warnings(warnings) == text else [Caveat("other", text)]

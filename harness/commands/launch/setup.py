@@ -32,6 +32,7 @@ from harness.records.manifest import RunInfo, new_run_id, run_name
 from harness.records.tracking import Tracking
 from harness.records.tracking.users_tracker import wrap_tracker
 from harness.settings.build import build
+from harness.settings.class_defaults import list_class_defaults
 from harness.settings.composing import composed
 from harness.settings.from_environment import recorded_config, settings_from_environment, with_types
 from harness.terminal.console import Terminal
@@ -158,6 +159,7 @@ def _describe_run(options: Options, hardware: Hardware, config: DictConfig, swee
     tags = [name, options.hardware, PROBLEM]  # `resized` and launch.py read these by their positions
     if options.fake:
         tags.append("fake")
+    recorded = recorded_config(plain, with_types(settings_from_environment(config), {"hardware": hardware}))
     return RunInfo(
         id=new_run_id(),
         name=run_name(hardware.kind, name, options.hardware, num_ranks, options.seed),
@@ -169,6 +171,7 @@ def _describe_run(options: Options, hardware: Hardware, config: DictConfig, swee
         problem_id=digest({"script": script, "seed": options.seed}),
         group=sweep,
         tags=tags,
-        config=recorded_config(plain, with_types(settings_from_environment(config), {"hardware": hardware})),
+        config=recorded,
+        defaults=list_class_defaults(hardware, recorded["hardware"], "hardware"),
         varied={"hardware": options.hardware, "hardware.num_workers": num_ranks, "seed": options.seed} if sweep else {},
     )

@@ -7,9 +7,10 @@ from hydra.core.override_parser.types import Quote, QuotedString
 
 from harness.commands.sweeps.resume import KEY, saved_arguments, sweep_continued, sweep_restarted
 from harness.errors import UserError
+from harness.records.class_defaults import TAGGED
 from harness.records.jobs import AUTO
 from harness.settings.arguments import is_override, is_sweep, list_changed_overrides
-from harness.settings.outside_hydra import composed_as_typed
+from harness.settings.outside_hydra import composed_as_typed, name_stored_problem
 from harness.settings.saved_command import SavedCommand
 
 
@@ -45,6 +46,9 @@ def _continue_run(name: str, typed: Sequence[str], says: bool) -> list[str]:
     if not (directory / "manifest.json").is_file():
         example = f"such as runs/<date>/<time>-ddp-cpu, or be {AUTO}"
         raise UserError(f"{setting} must name the folder of a run, {example}: this is not one")
+    from harness.records.record import Record  # noqa: PLC0415 - only a resume needs it
+
+    options = dict(zip(TAGGED, Record(directory).manifest().get("tags", ()), strict=False))
     command = SavedCommand.read(directory, "manifest.json")
     if command is None:
         raise UserError(f"{setting} names a run without checkpoints: start a new one with checkpoint.every_s=600")
@@ -55,6 +59,7 @@ def _continue_run(name: str, typed: Sequence[str], says: bool) -> list[str]:
     still_valid = [word for word in saved if word not in superseded]  # without those that were changed or typed again
     run_folder = QuotedString(str(command.places.now), Quote.single).with_quotes()
     resuming = [f"hydra.run.dir={run_folder}", "hydra.output_subdir=null", "++resume=true"]
+    still_valid += name_stored_problem([*still_valid, *typed], options.get("problem"))
     return [*_drop_obsolete(still_valid, typed, changed_keys), *typed, *resuming]
 
 

@@ -71,7 +71,7 @@ def show_sweep(directory: Path) -> None:
 def _find_begun_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended]) -> dict[int, SavedJob]:
     """Return the jobs that have begun and not ended. A resumed sweep may be repeating a job that has ended before."""
     begun = {}
-    for number, job in enumerate(sweep.jobs or ()):
+    for number, job in enumerate(sweep.jobs):
         folder = sweep.directory / job.folder
         has_begun = job.folder and folder.is_dir()
         if has_begun and (number not in ended or _is_running_again(ended[number], folder)):
@@ -103,14 +103,14 @@ def _count_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended], is_running: 
 
 def _lacks_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended]) -> bool:
     was_interrupted = any(job.status == "interrupted" for job in ended.values())
-    return len(ended) < len(sweep.jobs or ()) or was_interrupted
+    return len(ended) < len(sweep.jobs) or was_interrupted
 
 
 def _label_job(job: SavedJob, sweep: SavedSweep) -> str:
     """Return the overrides of a job that some other job lacks."""
     varying = []
     for override in job.overrides:
-        if any(override not in other.overrides for other in sweep.jobs or ()):
+        if any(override not in other.overrides for other in sweep.jobs):
             varying.append(override)
     return " ".join(varying)
 

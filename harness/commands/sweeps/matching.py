@@ -52,7 +52,7 @@ class Matcher:
         """Return the index of each saved job's combination, by the job's number.
 
         A job is left out if another one has taken its combination. That happens if the command repeats a value less
-        often, and in a sweep of an earlier version, which has a job for each value of a setting that an option lacks.
+        often, or if the sweep has a job for each value of a setting that an option lacks.
 
         Raises:
             UserError: if the command, whose overrides are given, lacks one of the jobs.
@@ -136,8 +136,8 @@ class Matcher:
         if then is None or not others:
             then = typed
             others = list(self._values)
-        now = min(others, key=lambda other: len(_list_differences(then, other)))
-        keys = _list_differences(then, now)
+        now = min(others, key=lambda other: len(list_differences(then, other)))
+        keys = list_differences(then, now)
         if not keys:
             return "cannot be built as before"
         key = min(keys, key=lambda key: key not in typed and key not in self._typed_keys)  # typed keys cause the rest
@@ -179,7 +179,8 @@ def _hash_values(settings: Settings) -> str:
     return digest(mapped(settings, spell))
 
 
-def _list_differences(then: Settings, now: Settings) -> list[str]:
+def list_differences(then: Settings, now: Settings) -> list[str]:
+    """Return the keys of the settings in which two jobs differ."""
     return [key for key in {**then, **now} if then.get(key, ABSENT) != now.get(key, ABSENT)]
 
 

@@ -2,7 +2,7 @@
 
 import itertools
 import math
-from collections.abc import Generator, Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -23,6 +23,7 @@ from harness.commands.sweeps.matching import Matcher, Settings, read_settings
 from harness.commands.sweeps.needs import Needs, check_named_calibration, find_needs, measures_cores, must_run_alone
 from harness.commands.sweeps.saved import ONLY_LIKE, SavedJob, SavedSweep
 from harness.commands.sweeps.shared_training import Training, identify_training
+from harness.commands.sweeps.siblings import Siblings, drop_seed
 from harness.commands.sweeps.typed_values import read_values
 from harness.commands.unneeded_devices import needs_devices
 from harness.environment.sizes import JOBS
@@ -55,6 +56,7 @@ class Job:
         training: the identity of its training, which other jobs may reuse; None if it always trains by itself.
         needs: what the job needs of Slurm.
         measures_cores: whether it is a real run, or a twin that times its step.
+        inherited: further overrides, by which it takes what the sweep's finished jobs have had; see `siblings.py`.
     """
 
     number: int
@@ -68,11 +70,12 @@ class Job:
     training: Training | None = None
     needs: Needs = field(default_factory=Needs)
     measures_cores: bool = False
+    inherited: Sequence[str] = ()
 
     def for_launcher(self) -> list[str]:
         """Return the job's overrides with its folder and number, since launchers number their jobs anew."""
         place = [f"hydra.sweep.subdir='{self.folder}'", f"hydra.callbacks.report.number={self.number}"]
-        return [*self.overrides, *place]
+        return [*self.overrides, *self.inherited, *place]
 
 
 class JobChecks:
@@ -95,12 +98,30 @@ class JobChecks:
         self.trainings: dict[tuple[str, ...], Training | None] = {}
         self.needs: dict[tuple[str, ...], Needs] = {}
         self.settings: dict[tuple[str, ...], Settings] = {}  # to recognise saved jobs; only filled for a resumed sweep
+        self.inherited: dict[tuple[str, ...], list[str]] = {}  # the further overrides with which a job was built
+        self.siblings: Siblings | None = None  # `read_saved_jobs` sets them
         self._options: dict[tuple[str, ...], Mapping[str, str]] = {}  # the names of the algorithm and the problem
 
     def check(self, overrides: Sequence[str], number: int) -> Mapping[str, str]:
         """Build a job unless it has been built, and return its options. Raise one of `MISTAKES` if it is refused."""
         key = tuple(overrides)
-        if key not in self._options:
+        return self._check_with(key, self.siblings.name_problem(key) if self.siblings else [], number)
+
+    def check_with_sibling(self, fitted: Fitted) -> Fitted:
+        """Return a combination that was built again with its sibling's defaults, unless these are today's."""
+        assert self.siblings is not None
+        passed = self.siblings.name_sibling(fitted.overrides, self.find_settings)
+        if not passed:
+            return fitted
+        inherited = [*self.siblings.name_problem(fitted.overrides), *passed]
+        (checked,) = fit_settings([fitted.overrides], lambda job, _: self._check_with(tuple(job), inherited, 0), False)
+        return checked
+
+    def _check_with(self, key: tuple[str, ...], inherited: list[str], number: int) -> Mapping[str, str]:
+        if key not in self._options or self.inherited[key] != inherited:
+            self.inherited[key] = inherited
+            self._options.pop(key, None)
+            self.settings.pop(key, None)
             self._options[key] = _check_job(self, key, 0 if self.is_resumed else number)
         return self._options[key]
 
@@ -117,11 +138,11 @@ class JobChecks:
         checked_number, folder = self.folders[tuple(overrides)]
         if number == checked_number:
             return folder
-        with self.compose(overrides, number) as config:
+        with self.compose([*overrides, *self.inherited[tuple(overrides)]], number) as config:
             return str(config.hydra.sweep.subdir)
 
     @contextmanager
-    def compose(self, overrides: Sequence[str], number: int) -> Iterator[DictConfig]:
+    def compose(self, overrides: Sequence[str], number: int = 0) -> Iterator[DictConfig]:
         """Yield the configuration of a job, which is the current one within the block."""
         config = self.loader.load_sweep_config(self.sweep, list(overrides))
         with open_dict(config):
@@ -145,7 +166,8 @@ def plan(
         UserError: if no job can run, or the overrides lack a job of the saved sweep.
     """
     checks = JobChecks(sweep, loader, is_resumed=saved is not None)
-    fitted = fit_jobs(checks, overrides, saved)
+    earlier = read_saved_jobs(checks, saved, overrides) if saved else []
+    fitted = fit_jobs(checks, overrides)
     if saved is None:
         numbers = sweep.hydra.sweeper.get("only_like")
         rule = "names jobs of an earlier sweep: add resume=FOLDER, or leave it out"
@@ -156,75 +178,64 @@ def plan(
             jobs.append(_separate_repetition(_make_job(checks, number, combination), first_folders))
         _require_runnable(jobs)
     else:
-        jobs = _continue_jobs(checks, saved, fitted, overrides)
+        jobs = _continue_jobs(checks, saved, earlier, fitted, overrides)
     for note in (*explain_omissions(fitted), *_explain_problems(sweep, fitted)):
         Terminal().say(f"note: {note}")
     return jobs
 
 
-def fit_jobs(checks: JobChecks, overrides: Sequence[str], saved: SavedSweep | None) -> list[Fitted]:
-    """Return the checked combinations of a sweep, each without the settings that its options lack.
-
-    A sweep that an earlier version began keeps all its combinations as they were typed, until it is extended.
-    """
-    may_omit = saved is None or saved.fits_settings or not saved.is_repeated_by(overrides)
+def fit_jobs(checks: JobChecks, overrides: Sequence[str]) -> list[Fitted]:
+    """Return the checked combinations of a sweep, each without the settings that its options lack."""
     with closing(_show_progress(combinations(overrides, checks.loader))) as everything:
-        return fit_settings(everything, checks.check, may_omit)
+        return fit_settings(everything, checks.check)
 
 
-def match_saved_jobs(
-    checks: JobChecks, saved: SavedSweep, fitted: Sequence[Fitted], overrides: Sequence[str]
-) -> tuple[list[SavedJob], dict[int, int]]:
-    """Return the jobs of a saved sweep, and a mapping from their numbers to the indices of their matches in `fitted`.
+def read_saved_jobs(checks: JobChecks, saved: SavedSweep, overrides: Sequence[str]) -> list[SavedJob]:
+    """Return the jobs of a saved sweep, and give `checks` the finished ones as siblings.
 
     Raises:
-        UserError: if the combinations lack one of these jobs.
+        UserError: if saved overrides name code inside the sweep's folder, and the user has not typed them again.
     """
-    current = set(overrides).union(*(combination.overrides for combination in fitted))
+    current = set(overrides).union(*combinations(overrides, checks.loader))
     trusted = [f"--config-dir={path}" for path in Invocation(checks.sweep).config_dirs]
 
-    def check_code(stored: Sequence[str]) -> None:
-        """Refuse saved overrides that name code inside the sweep's folder, unless the user has typed them again."""
+    def check_code(stored: Iterable[str]) -> None:
         saved.command.refuse_enclosed_code([word for word in stored if word not in current], trusted, Path.cwd())
 
-    def find_settings(stored: Sequence[str]) -> Settings | None:
-        check_code(stored)
-        return checks.find_settings(stored)
+    def fit(everything: Sequence[Sequence[str]], may_omit: bool) -> list[tuple[str, ...]]:
+        return [job.overrides for job in fit_settings(everything, checks.check, may_omit)]
 
+    checks.siblings = None
     check_code(saved.overrides)
-    jobs = saved.jobs or _recover_jobs(checks, saved, overrides if saved.is_repeated_by(overrides) else saved.overrides)
-    return jobs, Matcher(saved, checks.sweep, fitted, find_settings).match_jobs(jobs, overrides)
-
-
-def _recover_jobs(checks: JobChecks, saved: SavedSweep, overrides: Sequence[str]) -> list[SavedJob]:
-    """Return the jobs of a sweep of an earlier version, which has numbered them by their position."""
-    folders = {}
-    for folder in saved.directory.glob("[0-9]*-*"):  # the journal lacks a job that was killed
-        folders[folder.name.partition("-")[0]] = folder.name
-    for number, ended in journal.read(saved.directory).items():
-        folders[str(number)] = ended.folder
-    everything = list(map(tuple, combinations(overrides, checks.loader)))
-    if saved.fits_settings:  # these versions ran a repeated value once
-        everything = list(dict.fromkeys(everything))
-    fitted = fit_settings(everything, checks.check, saved.fits_settings)
-    return [SavedJob(job.overrides, folders.get(str(number), "")) for number, job in enumerate(fitted)]
+    typed = overrides if saved.is_repeated_by(overrides) else saved.overrides
+    jobs = saved.jobs or saved.plan_jobs(list(map(tuple, combinations(typed, checks.loader))), fit)
+    check_code({word for job in jobs for word in job.overrides})
+    checks.siblings = Siblings(saved, jobs, checks.compose)
+    return jobs
 
 
 def _continue_jobs(
-    checks: JobChecks, saved: SavedSweep, fitted: Sequence[Fitted], overrides: Sequence[str]
+    checks: JobChecks,
+    saved: SavedSweep,
+    earlier: Sequence[SavedJob],
+    fitted: Sequence[Fitted],
+    overrides: Sequence[str],
 ) -> list[Job]:
     """Return the jobs of a saved sweep, followed by the new ones."""
     # If nothing can run although all settings were typed again, the refusal says more than the difference would.
     has_all_keys = read_values(saved.typed).keys() <= read_values(overrides).keys()
     if has_all_keys and all(combination.refusal for combination in fitted):
         _require_runnable([_make_job(checks, number, combination) for number, combination in enumerate(fitted)])
-    earlier, indices = match_saved_jobs(checks, saved, fitted, overrides)
+    indices = Matcher(saved, checks.sweep, fitted, checks.find_settings).match_jobs(earlier, overrides)
+    ended = journal.read(saved.directory)
     jobs = []
     for number, job in enumerate(earlier):
         if number in indices:
             combination = fitted[indices[number]]
         else:
             (combination,) = fit_settings([job.overrides], checks.check, may_omit=False)
+        if number not in ended or ended[number].status != "finished":
+            combination = checks.check_with_sibling(combination)
         folder = (saved.directory / job.folder).resolve()
         has_begun = folder.is_dir() and saved.directory.resolve() in folder.parents
         jobs.append(replace(_make_job(checks, number, combination, job.folder if has_begun else ""), is_new=False))
@@ -232,9 +243,10 @@ def _continue_jobs(
     first_folders = {tuple(job.overrides): job.folder for job in reversed(jobs)}
     only_like = _list_wanted_settings(checks.sweep, jobs)
     for index in sorted(set(range(len(fitted))) - set(indices.values())):
-        if only_like and _drop_seed(fitted[index].overrides) not in only_like:
+        if only_like and drop_seed(fitted[index].overrides) not in only_like:
             continue
-        new = _separate_repetition(_make_job(checks, len(jobs), fitted[index]), first_folders)
+        combination = checks.check_with_sibling(fitted[index])
+        new = _separate_repetition(_make_job(checks, len(jobs), combination), first_folders)
         if taken.setdefault(new.folder, new.number) != new.number:  # a resumed job would clear that folder
             clash = f"gives the folder {new.folder} of job {taken[new.folder]} to the new job {new.label} too"
             raise UserError(f"hydra.sweep.subdir {clash}: add ${{hydra.job.num}} to it")
@@ -253,11 +265,7 @@ def _list_wanted_settings(sweep: DictConfig, jobs: Sequence[Job]) -> set[frozens
     is_valid = OmegaConf.is_list(numbers) and len(numbers) > 0
     is_valid = is_valid and all(type(number) is int and 0 <= number < len(jobs) for number in numbers)
     require(is_valid, ONLY_LIKE, f"must list numbers of the sweep's jobs, from 0 to {len(jobs) - 1}", numbers)
-    return {_drop_seed(jobs[number].overrides) for number in numbers}
-
-
-def _drop_seed(overrides: Sequence[str]) -> frozenset[str]:
-    return frozenset(override for override in overrides if not override.lstrip("+").startswith("seed="))
+    return {drop_seed(jobs[number].overrides) for number in numbers}
 
 
 def _separate_repetition(job: Job, first_folders: dict[tuple[str, ...], str]) -> Job:
@@ -329,7 +337,7 @@ def _expand_override(override: Override) -> list[str]:
 def _check_job(checks: JobChecks, overrides: tuple[str, ...], number: int) -> Mapping[str, str]:
     """Build a job as its run would, enter the findings into `checks`, and return the job's options."""
     try:
-        with checks.compose(overrides, number) as config:
+        with checks.compose([*overrides, *checks.inherited[overrides]], number) as config:
             checks.folders[overrides] = number, str(config.hydra.sweep.subdir)
             check_named_calibration(config)
             setup = build_setup(config)
@@ -376,6 +384,7 @@ def _make_job(checks: JobChecks, number: int, fitted: Fitted, folder: str = "") 
     runs_alone = checks.runs_alone.get(fitted.overrides, True)
     job = Job(number, list(fitted.overrides), folder, label(overrides, varies), fitted.refusal, runs_alone)
     job = replace(job, measures_cores=checks.measures_cores.get(fitted.overrides, False))
+    job = replace(job, inherited=checks.inherited.get(fitted.overrides, ()))
     avoids_devices = checks.avoids_devices.get(fitted.overrides, False)
     needs = checks.needs.get(fitted.overrides, Needs())
     return replace(job, avoids_devices=avoids_devices, training=checks.trainings.get(fitted.overrides), needs=needs)

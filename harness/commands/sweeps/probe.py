@@ -7,7 +7,8 @@ from hydra.core.utils import setup_globals
 from hydra.types import RunMode
 
 from harness.calibration.in_use import COPY, share_calibration
-from harness.commands.sweeps.plan import JobChecks, fit_jobs, match_saved_jobs
+from harness.commands.sweeps.matching import Matcher
+from harness.commands.sweeps.plan import JobChecks, fit_jobs, read_saved_jobs
 from harness.commands.sweeps.saved import SavedSweep, list_params, list_task_overrides
 from harness.settings.arguments import without_settings_of_swept
 from harness.settings.mistakes import MISTAKES
@@ -18,21 +19,22 @@ class Probe:
     """Tells whether one command line extends saved sweeps. It builds each job once, and writes nothing."""
 
     def __init__(self) -> None:
-        self._checks: dict[tuple[tuple[str, ...], Path | None], JobChecks] = {}  # by the `kind` in `extends`
+        self._checks: dict[Path | None, JobChecks] = {}  # by the folder of a sweep that has its own calibration
 
     def extends(self, saved: SavedSweep, arguments: Sequence[str]) -> bool:
         """Return whether a command line that resumes `saved` has all of that sweep's jobs; False if it is invalid."""
-        # A saved sweep changes a job's settings only through its version's rules for defaults (`marks`) and its copy of
-        # the calibration. Sweeps that agree in both can therefore share the jobs that were built.
+        # Sweeps without a copy of the calibration share the jobs that were built.
         calibrated_folder = saved.directory if (saved.directory / COPY).is_file() else None
-        kind = saved.marks, calibrated_folder
         try:
-            if kind not in self._checks:
-                self._checks[kind] = _compose_sweep(arguments)
-            checks = self._checks[kind]
+            if calibrated_folder not in self._checks:
+                self._checks[calibrated_folder] = _compose_sweep(arguments)
+            checks = self._checks[calibrated_folder]
             overrides = [*list_params(checks.sweep.hydra.sweeper.params), *list_task_overrides(arguments)]
             with share_calibration(saved.directory):
-                match_saved_jobs(checks, saved, fit_jobs(checks, overrides, saved), overrides)
+                jobs = read_saved_jobs(checks, saved, overrides)
+                Matcher(saved, checks.sweep, fit_jobs(checks, overrides), checks.find_settings).match_jobs(
+                    jobs, overrides
+                )
         except MISTAKES:
             return False
         return True

@@ -3,6 +3,7 @@
 import os
 import shlex
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from hydra.core.override_parser.types import Quote, QuotedString
@@ -13,15 +14,14 @@ from harness.commands.sweeps.typed_values import explain_lost_value, only_adds_v
 from harness.environment.importing import import_without_collecting
 from harness.errors import UserError
 from harness.records.jobs import AUTO, Command, jobs_of
-from harness.settings.arguments import is_override, of_hydra, select_last_overrides
-from harness.settings.defaults import SWEEP_FILE
-from harness.settings.folders import CONF, CONFIG_DIR, folders, shown
+from harness.records.migrations.formats import NewerFormat
+from harness.settings.arguments import RESUMES, is_override, of_hydra, select_last_overrides
+from harness.settings.folders import CONF, CONFIG_DIR, SWEEP_FILE, folders, shown
 from harness.settings.saved_command import SavedCommand
 from harness.terminal.calls import choose_wording
 from harness.terminal.commands import typed
 
 FILE = SWEEP_FILE
-RESUMES = "hydra.sweeper.resume=true"  # ends the command line of a resumed sweep
 
 
 def begin(directory: Path, arguments: Sequence[str], continues: bool, jobs: Sequence[SavedJob] = ()) -> None:
@@ -47,7 +47,7 @@ def extend(saved: SavedSweep, arguments: Sequence[str], jobs: Sequence[SavedJob]
     """
     if RESUMES in arguments[-1:]:  # the overrides that resuming has appended are not saved
         arguments = arguments[: -len(_list_resume_overrides(saved.directory))]
-    save_sweep(saved.directory, arguments, jobs, saved.marks)
+    save_sweep(saved.directory, arguments, jobs)
 
 
 def how_to_continue(directory: Path) -> str:
@@ -168,7 +168,9 @@ def _filter_extended(sweeps: Sequence[SavedSweep], arguments: Sequence[str]) -> 
 
 
 def _read_sweeps(directories: Sequence[Path]) -> Iterator[SavedSweep]:
-    return filter(None, map(SavedSweep.read, directories))
+    for directory in directories:
+        with suppress(NewerFormat):  # only a command that names such a sweep is refused
+            yield from filter(None, [SavedSweep.read(directory)])
 
 
 def _is_repeated(saved: SavedSweep, arguments: Sequence[str]) -> bool:

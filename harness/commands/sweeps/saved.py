@@ -15,19 +15,20 @@ import yaml
 from omegaconf import OmegaConf
 from omegaconf.errors import OmegaConfBaseException
 
+from harness.commands.sweeps import journal
 from harness.environment.hidden import scrubbed
 from harness.environment.whole_files import replace_text
 from harness.errors import UserError, unwritable
 from harness.records.canonical import digest, to_json
+from harness.records.migrations import formats
+from harness.records.migrations.sweeps import Fit, Overrides, recover_jobs
 from harness.records.places import places_entry
 from harness.settings.arguments import is_override, of_hydra
-from harness.settings.defaults import SWEEP_FILE, SWEEP_MARKS
-from harness.settings.folders import folders, shown
+from harness.settings.folders import SWEEP_FILE, folders, shown
 from harness.settings.saved_command import SavedCommand
 
 KEY = "resume="
 ONLY_LIKE = "hydra.sweeper.only_like"  # limits an extension to further seeds of some jobs
-FITS = "settings_fit_options"  # the key for `SavedSweep.fits_settings`, which the files of earlier versions lack
 HYDRA_FILE = "multirun.yaml"  # the configuration of the sweep itself, which Hydra's own sweeper writes too
 
 
@@ -49,21 +50,18 @@ class SavedSweep:
 
     @classmethod
     def read(cls, directory: Path) -> Self | None:
-        """Return the sweep in a folder; None if there is none."""
-        command = SavedCommand.read(directory, SWEEP_FILE)
-        if command is None:
+        """Return the sweep in a folder; None if there is none.
+
+        Raises:
+            UserError: if its file has a newer format.
+        """
+        try:
+            content = json.loads((directory / SWEEP_FILE).read_text(encoding="utf-8"))
+            formats.check_format(content, formats.SWEEP_FORMAT, directory / SWEEP_FILE)
+        except OSError, AttributeError, json.JSONDecodeError, UnicodeDecodeError:
             return None
-        return cls(directory, command, json.loads((directory / SWEEP_FILE).read_text(encoding="utf-8")))
-
-    @property
-    def fits_settings(self) -> bool:
-        """Whether a job drops the settings that its options lack. Earlier versions numbered every combination."""
-        return FITS in self.content
-
-    @property
-    def marks(self) -> tuple[str, ...]:
-        """The flags in the file that say which rules for defaults the sweep began with. Its jobs follow only these."""
-        return tuple(mark for mark in SWEEP_MARKS if mark in self.content)
+        command = SavedCommand.read(directory, SWEEP_FILE)
+        return None if command is None else cls(directory, command, content)
 
     @cached_property
     def typed(self) -> list[str]:
@@ -87,14 +85,20 @@ class SavedSweep:
         return not self.command.arguments or self.overrides == list(overrides)
 
     @cached_property
-    def jobs(self) -> list[SavedJob] | None:
-        """The jobs in the order of their numbers; None if an earlier version has numbered them by their position."""
+    def jobs(self) -> list[SavedJob]:
+        """The jobs in the order of their numbers; [] if the file does not list them."""
         jobs = []
-        with suppress(LookupError, TypeError):
+        try:
             for entry in self.content["jobs"]:
                 jobs.append(SavedJob(list(map(self.command.move_paths, entry["overrides"])), str(entry["folder"])))
-            return jobs or None
-        return None
+        except LookupError, TypeError:
+            return []
+        return jobs
+
+    def plan_jobs(self, combinations: Sequence[Overrides], fit: Fit) -> list[SavedJob]:
+        """Return the jobs of a sweep whose file does not list them, given the combinations of its values."""
+        folders = {number: ended.folder for number, ended in journal.read(self.directory).items()}
+        return [SavedJob(**entry) for entry in recover_jobs(self.content, self.directory, folders, combinations, fit)]
 
     def refuse_extension(self, difference: str) -> UserError:
         """Return the error for a command that lacks a job of this sweep. `difference` says which job."""
@@ -103,16 +107,14 @@ class SavedSweep:
         return UserError(f"{KEY}{shown(self.directory)} must keep every job of that sweep, but {difference}: {fix}")
 
 
-def save_sweep(
-    directory: Path, arguments: Sequence[str], jobs: Sequence[SavedJob], marks: Sequence[str] = SWEEP_MARKS
-) -> None:
+def save_sweep(directory: Path, arguments: Sequence[str], jobs: Sequence[SavedJob]) -> None:
     """Write the file of a sweep. An earlier one is replaced at once, so that an interrupt leaves a whole file.
 
     Raises:
         UserError: if the folder cannot be written.
     """
-    content: dict[str, Any] = {"arguments": list(arguments), "command": identify_sweep(arguments), FITS: True}
-    content |= dict.fromkeys(marks, True)
+    content: dict[str, Any] = {formats.KEY: formats.SWEEP_FORMAT}
+    content |= {"arguments": list(arguments), "command": identify_sweep(arguments)}
     values = []
     for argument in arguments:
         values += [value.strip("'\"") for value in re.split("[=,]", argument)[1:]]

@@ -80,7 +80,7 @@ def sweep(
         has_new_jobs = any(job.is_new for job in jobs)
         if saved is not None and (not saved.is_repeated_by(overrides) or has_new_jobs):
             _extend(saved, arguments, jobs, finished)
-        elif saved is not None and saved.fits_settings and is_slurm(config.hydra):
+        elif saved is not None and is_slurm(config.hydra):
             extend(saved, arguments, _describe_jobs(jobs))  # so that a later `resume=` keeps this launcher and nodes
         OmegaConf.save(config, directory / HYDRA_FILE)
         finished_folders = [directory / ended.folder for ended in finished.values()]

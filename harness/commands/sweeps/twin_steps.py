@@ -53,7 +53,7 @@ def _time_job(checks: JobChecks, job: Job, successes: dict[str, bool]) -> bool:
         successes: the earlier results, by `_identify_twin`. With them, the seeds of a twin load its data only once.
     """
     try:
-        with checks.compose(job.overrides, job.number) as config:
+        with checks.compose([*job.overrides, *job.inherited], job.number) as config:
             with watch_writes():
                 setup = build_setup(config)
                 key = _identify_twin(setup, job)

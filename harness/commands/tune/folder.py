@@ -41,7 +41,7 @@ def began_with(folder: Path, flag: str) -> bool:
 
 def read_mixed_loss(folder: Path) -> str | None:
     """Return whether a tuning evaluates a loss that mixes means and sums "averaged" over batches, or "pooled"."""
-    return mixed_loss.read_definition(json.loads((folder / ARGUMENTS).read_text(encoding="utf-8")))
+    return json.loads((folder / ARGUMENTS).read_text(encoding="utf-8")).get(mixed_loss.KEY, mixed_loss.POOLED)
 
 
 def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:

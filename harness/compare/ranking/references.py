@@ -8,15 +8,14 @@ better baseline afterwards.
 from collections.abc import Sequence
 from contextlib import suppress
 
-from harness.compare.ranking.old_baselines import OldBaselines
 from harness.compare.ranking.timings import apply_median, get_command, has_timed_baseline
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import normalize_run
 from harness.compare.reading.targets import retargeted
 from harness.errors import UserError
-from harness.records.baselines import find_stored
-from harness.records.record import Record
-from harness.records.time_scale import COMMAND_ID, ID, OWN_ID, RECORD_AGE, get_factor
+from harness.records.baselines import BaselineReader, Reference
+from harness.records.migrations.baselines import StoredRun
+from harness.records.time_scale import COMMAND_ID, ID, OWN_ID, RECORD_AGE
 from harness.terminal.speedup import AGE
 
 
@@ -27,15 +26,21 @@ def own_id(run: Run) -> str | None:
 
 def attach_baselines(runs: Sequence[Run]) -> list[Run]:
     """Return one problem's runs at their median times, with both of their baselines."""
-    old = OldBaselines(runs)
-    stored: dict[tuple, Run | None] = {}  # by id and timing, since the jobs of a sweep hold copies of one baseline
+    reader = BaselineReader([StoredRun(run.directory, run.manifest, run.summary) for run in runs])
+    converted: dict[tuple, Run | None] = {}  # by id and timing, since the jobs of a sweep hold copies of one baseline
 
     def find_baseline(run: Run, baseline_id: str | None) -> Run | None:
         if baseline_id is None:
             return None
-        key = (baseline_id, get_factor(run.summary, baseline_id))
-        stored[key] = stored.get(key) or _read_baseline(run, baseline_id)
-        baseline = stored[key] or old.find(run, baseline_id)
+        if baseline_id == run.id:
+            return _add_command(run, run) if run.is_usable_as_baseline else None
+        reference = reader.find(StoredRun(run.directory, run.manifest, run.summary), baseline_id, run.target.metric)
+        if reference is None:
+            return None
+        key = (baseline_id, reference.factor, len(reference.rows))
+        if key not in converted:
+            converted[key] = _convert_baseline(reference, run)
+        baseline = converted[key]
         return baseline and _add_command(baseline, run)
 
     attached = []
@@ -54,18 +59,12 @@ def references(runs: Sequence[Run]) -> dict[str, Run]:
     return {run.id: run for run in [*baselines, *runs] if run.is_usable_as_baseline}
 
 
-def _read_baseline(run: Run, baseline_id: str) -> Run | None:
-    """Return a baseline from a run's folder; None if that lacks it, or lacks its curve of the target's metric."""
-    if baseline_id == run.id:
-        return run if run.is_usable_as_baseline else None
-    stored = find_stored(Record(run.directory), baseline_id)
-    if stored is None:
-        return None
-    baseline = Run(run.directory, stored.manifest, stored.summary, time_scale=stored.factor, stored=stored)
+def _convert_baseline(reference: Reference, run: Run) -> Run | None:
+    """Return a run's baseline as a `Run` at that run's target; None if it lacks the numbers that speedups need."""
+    baseline = Run(run.directory, reference.manifest, reference.summary, time_scale=reference.factor, stored=reference)
     with suppress(UserError, LookupError):  # the file may have been edited
         baseline = retargeted(normalize_run(baseline).changed(roles=run.roles), run.target)
-        if baseline.is_usable_as_baseline and baseline.has_curve:
-            return baseline
+        return baseline if baseline.is_usable_as_baseline else None
     return None
 
 

@@ -25,7 +25,6 @@ from harness.compare.ranking.coverage import Nearest, nearest
 from harness.compare.ranking.errors import SPEEDUP_NAMES, Error, causes, error, errors, predicted, undisturbed
 from harness.compare.ranking.lines import EPOCH, RUN, SCRIPT_STEP, STEP, TARGET, Line
 from harness.compare.reading.run import Run
-from harness.compare.reading.targets import with_uncertainty
 from harness.target import Target
 
 PRIMITIVE = re.compile(r"primitives/(\w+)/(\d+)_bytes/sync_s_max")
@@ -187,7 +186,7 @@ def tables(runs: Sequence[Run], metrics: Sequence[str] = (), *, chooses_targets:
     for run in runs:
         key = _choose_ranked_time(run)
         problem = run.problem if key else "communication"  # runs of communication primitives share one table
-        runs_by_table.setdefault((problem, key), []).append(with_uncertainty(run))
+        runs_by_table.setdefault((problem, key), []).append(run)
     ranked = []
     all_rows: list[Row] = []
     for (problem, key), recorded in runs_by_table.items():

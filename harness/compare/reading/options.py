@@ -8,7 +8,6 @@ from typing import Any
 from harness.compare.reading.labels import format_label, in_brackets, shorten_setting, split_settings
 from harness.compare.reading.run import Run
 from harness.compare.reading.settings import ClassName, list_swept_settings
-from harness.records.canonical import update_class_name
 from harness.settings.folders import CONF
 
 
@@ -80,7 +79,7 @@ def _find_built_in_option(setting: str, run: Run) -> str:
     component: Any = run.config
     for key in setting.split("."):
         component = component.get(key) or {}
-    target = update_class_name(str(component.get("_target_")))
+    target = str(component.get("_target_"))
     options = _list_options(setting).get(target, {})
     if len(options) > 1:  # keep the options whose boolean settings all have the same values in the component
         options = {name: switches for name, switches in options.items() if switches.items() <= component.items()}

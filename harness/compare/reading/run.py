@@ -16,7 +16,7 @@ from harness.records.canonical import digest, find_class_name
 from harness.records.metrics import compare_at_target
 from harness.records.record import Record
 from harness.records.time_scale import scale_rows, scale_times
-from harness.target import BLEW_UP, Target, has_blown_up, in_order
+from harness.target import BLEW_UP, Target, in_order
 from harness.terminal.caveats import is_disturbed
 
 ROLES = METHOD, CONDITION, REPETITION = "method", "condition", "repetition"  # `roles.py` explains them
@@ -103,7 +103,7 @@ class Run:
     def settings(self) -> Mapping[str, Any]:
         """All that decides the run's results apart from its seed, by dotted name, beginning with its three parts."""
         # "suited" lists the settings whose defaults were replaced to suit the run, and `list_settings` hides these.
-        # Those of the algorithm are taken off the list, since another release may have chosen other values for them.
+        # Those of the algorithm are taken off the list, since equal commands may have got other values for them.
         hidden = [name for name in self.manifest.get("suited", ()) if not name.startswith("algorithm.")]
         values: dict[str, Any] = {"problem": self.problem_option, "algorithm": self.option, "hardware": self.machine}
         values[WORKERS] = self.num_workers
@@ -147,16 +147,10 @@ class Run:
         """Whether the run met its target and did not hold it. It then has no time to the target."""
         return "target/lost" in self.summary
 
-    @cached_property
+    @property
     def has_blown_up(self) -> bool:
         """Whether the run's loss ended far above the initial one, or is not finite. Such a run has no speedup."""
-        if self.status == "diverged" or BLEW_UP in self.summary:
-            return True
-        if self.is_script or self.summary.get("target/time_s"):
-            return False
-        with suppress(UserError):  # earlier versions did not record `BLEW_UP`, so ask the history, unless it is gone
-            return has_blown_up({}, self.rows)
-        return False
+        return self.status == "diverged" or BLEW_UP in self.summary
 
     @property
     def id(self) -> str:

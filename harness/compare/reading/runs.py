@@ -11,7 +11,6 @@ import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
 from harness.compare.reading.naming import distinguished
 from harness.compare.reading.roles import assign_roles
@@ -20,23 +19,13 @@ from harness.compare.reading.settings import read_target
 from harness.compare.reading.unsubmitted import count_unsubmitted
 from harness.compare.reading.versions import number_versions
 from harness.errors import UserError
-from harness.records.canonical import find_versions, normalize_manifest
 from harness.records.class_defaults import complete_settings
-from harness.records.judging import judge_crossing
 from harness.records.record import Record
-from harness.records.time_scale import restore_baseline_times
 from harness.settings.folders import SWEEP_FILE
 from harness.terminal.commands import typed
 
 SEARCHED_IF_NAMED = ("baselines", "wandb")
 COMPARED = ("finished", "diverged")  # statuses of complete runs
-
-MANIFEST = {  # required keys and their types; every run has had them since the first release
-    **dict.fromkeys(("id", "name", "kind", "clock", "pair_id", "problem_id"), str),
-    **dict.fromkeys(("num_workers", "seed"), int),
-    "tags": list,
-    "config": dict,
-}
 
 
 @dataclass(frozen=True)
@@ -82,16 +71,15 @@ def read_run(directory: Path) -> Run | Skipped:
     reason = _explain_refusal(run)
     if reason:
         return Skipped(directory, reason)
-    return normalize_run(replace(run, summary=judge_crossing(record, restore_baseline_times(run.summary))))
+    return normalize_run(run)
 
 
 def normalize_run(run: Run) -> Run:
-    """Return a run whose manifest has today's format, and has the target that `baseline=tuned` has taken, if any."""
-    manifest: dict[str, Any] = normalize_manifest(run.manifest) | {"versions": find_versions(run.manifest)}
-    config = manifest["config"]
+    """Return a run with all sections at the top of its configuration, and with a target that it has taken, if any."""
+    config = {**run.config.get("settings", {}), **run.config}  # a baseline nests its budget, target and so on
     if run.target.level is not None and "target" in config and read_target(config).level is None:
-        manifest["config"] = config | {"target": config["target"] | {"value": run.target.level}}
-    return replace(run, manifest=manifest)
+        config["target"] = config["target"] | {"value": run.target.level}
+    return replace(run, manifest={**run.manifest, "config": config})
 
 
 def complete_runs(runs: Sequence[Run]) -> list[Run]:
@@ -155,9 +143,8 @@ def _explain_refusal(run: Run) -> str:
     if status in ("failed", "interrupted"):
         return f"{status}: {error}" if error else status
     foreign = f"was not written by `{typed('run')}`"
-    for key, kind in MANIFEST.items():
-        if not isinstance(run.manifest.get(key), kind):
-            return f"{foreign}: its manifest has no {key}"
+    if "id" not in run.manifest:
+        return f"{foreign}: its manifest has no id"
     if status not in COMPARED or len(run.manifest["tags"]) < 3:
         return foreign
     return ""

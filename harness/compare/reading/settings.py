@@ -3,8 +3,6 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from harness.records.canonical import update_class_name
-from harness.records.manifest import read_num_hosts
 from harness.target import LOSS, Target
 
 COLUMNS = {  # maps each label of a run to the config groups whose settings it shows
@@ -176,7 +174,7 @@ def _read_hardware(manifest: Mapping[str, Any]) -> dict[str, Any]:
         for key in HOST:
             values[f"host.{key}"] = manifest.get("host", {}).get(key)
         values["host.gpu"] = " and ".join(sorted({device["name"] for device in facts.get("devices", [])}))
-        values[HOSTS] = read_num_hosts(manifest) or 1
+        values[HOSTS] = manifest.get("num_hosts") or 1
         if facts.get("workers") == "threads":  # only processes use a transport
             values.pop("hardware.transport", None)
     return values
@@ -197,7 +195,7 @@ def _flatten(path: str, value: Any) -> Iterator[tuple[str, Any]]:
     elif path.endswith("._target_"):
         owner = path.removesuffix("._target_")
         if owner not in COLUMNS:  # a part's class is a setting, since two graphs for gossip may differ in nothing else
-            yield owner, ClassName(update_class_name(str(value)).rpartition(".")[2])
+            yield owner, ClassName(str(value).rpartition(".")[2])
     elif path != WORKERS and not (value is None and path in COLUMNS):  # a missing config group is no setting
         yield path, _make_hashable(value)
 

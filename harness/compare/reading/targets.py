@@ -13,8 +13,7 @@ from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped, with_readable_rows
 from harness.compare.reading.settings import read_target
 from harness.errors import UserError
-from harness.records.judging import AT_TARGET
-from harness.records.metrics import COMMON_KEYS, Summary, retarget
+from harness.records.metrics import AT_TARGET, COMMON_KEYS, Summary, retarget
 from harness.target import Target, drop_crossing
 
 Wanted = Target | str | float  # a target, a text such as "eval/accuracy>=0.9", or a value of each run's own metric
@@ -36,7 +35,7 @@ def with_target(runs: Sequence[Run], wanted: Wanted, option: str) -> tuple[list[
     runs, skipped = with_readable_rows(runs)
     measured = []
     for run in runs:
-        # Earlier versions have recorded a metric without a value only in the configuration.
+        # If a run has no value to reach, its configuration still names a metric.
         run_target = read_target(run.config) if run.target.level is None else run.target
         target = _resolve_target(wanted, run_target, option)
         if target.metric in _list_metrics(run):
@@ -75,7 +74,7 @@ def retargeted(run: Run, target: Target) -> Run:
         UserError: if the run's history is needed and cannot be read.
     """
     if _identify_target(target) == _identify_target(run.target):
-        return with_uncertainty(run)
+        return run
     summary = summarize_at(run, target)
     settings = {"metric": target.metric, "value": target.level, "mode": "max" if target.rises else "min"}
     config = run.config
@@ -105,17 +104,6 @@ def summarize_at(run: Run, target: Target) -> Summary:
         summary.pop("target/time_s", None)
         summary.pop("target/samples_per_s", None)
     return summary
-
-
-def with_uncertainty(run: Run) -> Run:
-    """Return a run with `target/uncertainty_frac`, which earlier versions did not record."""
-    key = "target/uncertainty_frac"
-    if key not in run.summary and run.summary.get("target/time_s"):
-        with suppress(UserError):  # the table can be shown without the history
-            recomputed = run.target.summary([row for row in run.rows if "progress/sample" in row])
-            if key in recomputed:
-                return run.changed(summary={**run.summary, key: recomputed[key]})
-    return run
 
 
 def _resolve_target(requested: Wanted, run_target: Target, option: str) -> Target:

@@ -23,8 +23,8 @@ from typing import Any, NamedTuple
 from harness.compare.reading.run import Run
 from harness.compare.reading.settings import MEASURED_VERSION, TRACE_VERSION, VERSIONS
 from harness.data_files.stamps import UNKNOWN, file_stamp, get_content, has_changed
+from harness.records import mixed_loss
 from harness.records.dependencies import get_setting, is_code, is_path, read_stamps
-from harness.records.mixed_loss import read_definition
 
 ALGORITHM_CODE = "algorithm.code_version"
 PROBLEM_CODE = "problem.code_version"
@@ -149,7 +149,7 @@ def _sort_stamps(run: Run, methods_modules: set[str]) -> dict[str, Stamps]:
     """
     versions = ALGORITHM_CODE, PROBLEM_CODE, PROBLEM_DATA, TRACE_VERSION, MEASURED_VERSION
     by_setting: dict[str, Stamps] = {version: {} for version in versions}
-    if definition := read_definition(run.manifest):
+    if definition := run.manifest.get(mixed_loss.KEY):
         loss = _File("loss", _read_value(run, "problem.loss"), "the evaluation of a loss of means and sums")
         by_setting[PROBLEM_CODE][loss] = {definition}
     recorded = read_stamps(run.directory)

@@ -9,7 +9,7 @@ from pathlib import Path
 from harness.compare.grouping.cells import Cell
 from harness.compare.reading.run import Run
 from harness.errors import UserError
-from harness.records.manifest import read_num_hosts
+from harness.settings.folders import SWEEP_FILE
 from harness.terminal.calls import choose_wording, reword_commands
 from harness.terminal.commands import name_launcher, select_slurm_overrides, typed
 
@@ -38,7 +38,7 @@ def command(cell: Cell, settings: Sequence[str], seeds: Sequence[int] = ()) -> s
     arguments.append("seed=" + ",".join(str(seed) for seed in seeds))
     arguments += settings
     if cell.machine == "torchrun" and not is_on_slurm:
-        return f"{name_launcher(read_num_hosts(cell.first_run.manifest))} {shlex.join(arguments)}"
+        return f"{name_launcher(cell.first_run.manifest.get('num_hosts'))} {shlex.join(arguments)}"
     return _format_command(arguments, folder)
 
 
@@ -61,8 +61,7 @@ def take_compared_target(arguments: Sequence[str], runs: Sequence[Run]) -> list[
 
 def list_sweep_commands(runs: Sequence[Run]) -> list[str]:
     """Return the command of each sweep to which some runs belong, quoted for a shell."""
-    from harness.settings.defaults import SWEEP_FILE  # noqa: PLC0415 - imports Hydra
-    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415
+    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415 - imports Hydra
 
     commands = []
     for folder in find_sweep_folders(runs):
@@ -77,8 +76,7 @@ def list_sweep_commands(runs: Sequence[Run]) -> list[str]:
 
 def repeat_sweep(runs: Sequence[Run], settings: Sequence[str] = ()) -> str:
     """Return the command that starts the sweep of some runs anew, with overrides; "" unless they have one sweep."""
-    from harness.settings.defaults import SWEEP_FILE  # noqa: PLC0415 - imports Hydra
-    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415
+    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415 - imports Hydra
 
     folders = find_sweep_folders(runs)
     is_one_sweep = len(folders) == 1 and all(run.directory.absolute().is_relative_to(folders[0]) for run in runs)
@@ -97,8 +95,7 @@ def repeat_with_twin(real_runs: Sequence[Run], twin: str) -> str:
 
     For a run outside a sweep, this is the command of its twin, or "" if it has recorded none.
     """
-    from harness.settings.defaults import SWEEP_FILE  # noqa: PLC0415 - imports Hydra
-    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415
+    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415 - imports Hydra
 
     first = real_runs[0]
     folders = find_sweep_folders([first])
@@ -137,8 +134,6 @@ def _format_command(arguments: Sequence[str], folder: Path) -> str:
 
 def find_sweep_folders(runs: Sequence[Run]) -> list[Path]:
     """Return the folders of the sweeps to which some runs belong."""
-    from harness.settings.defaults import SWEEP_FILE  # noqa: PLC0415 - imports Hydra
-
     parents: list[Path] = []
     for run in runs:
         parents += run.directory.absolute().parents

@@ -31,7 +31,7 @@ class Llama(LanguageModel):
     seed: Natural
     fake: bool
     _: KW_ONLY
-    evaluated_samples: Count | None = optional(64, earlier=None)
+    evaluated_samples: Count | None = optional(64)
 
     @property
     @override

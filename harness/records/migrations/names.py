@@ -1,99 +1,83 @@
-"""The classes that have moved since a release stored their names."""
+"""The classes that have moved since a release stored their names, in manifests, YAML files and pickles."""
 
+from collections.abc import Sequence
+from typing import Any
+
+from twinclock_imports.users_modules import has_ours, users_module
+
+# Today's name of a whole module, or of one class. When a name on the right moves again, change its row too.
 RENAMED = {
-    "algorithms.common.optimizers.Adam": "algorithms.parts.optimizers.built_in.Adam",
-    "algorithms.common.optimizers.Momentum": "algorithms.parts.optimizers.built_in.Momentum",
-    "algorithms.common.optimizers.PlainSGD": "algorithms.parts.optimizers.built_in.PlainSGD",
-    "algorithms.common.schedules.Constant": "algorithms.parts.optimizers.schedules.Constant",
-    "algorithms.common.schedules.Cosine": "algorithms.parts.optimizers.schedules.Cosine",
-    "algorithms.common.schedules.StepDecay": "algorithms.parts.optimizers.schedules.StepDecay",
-    "algorithms.common.torch_optimizers.Muon": "algorithms.parts.optimizers.torch_optimizers.Muon",
-    "algorithms.common.torch_optimizers.TorchOptimizer": "algorithms.parts.optimizers.torch_optimizers.TorchOptimizer",
-    "algorithms.compression.QSGD": "algorithms.parts.compression.QSGD",
-    "algorithms.compression.RandomK": "algorithms.parts.compression.RandomK",
-    "algorithms.compression.Sign": "algorithms.parts.compression.Sign",
-    "algorithms.compression.TopK": "algorithms.parts.compression.TopK",
-    "algorithms.compression.Uncompressed": "algorithms.parts.compression.Uncompressed",
-    "algorithms.compression.compressor.Uncompressed": "algorithms.parts.compression.compressor.Uncompressed",
-    "algorithms.compression.power_sgd.PowerSGD": "algorithms.parts.compression.power_sgd.PowerSGD",
-    "algorithms.compression.quantization.Half": "algorithms.parts.compression.quantization.Half",
-    "algorithms.compression.quantization.QSGD": "algorithms.parts.compression.quantization.QSGD",
-    "algorithms.compression.quantization.Sign": "algorithms.parts.compression.quantization.Sign",
-    "algorithms.compression.sparsification.RandomK": "algorithms.parts.compression.sparsification.RandomK",
-    "algorithms.compression.sparsification.TopK": "algorithms.parts.compression.sparsification.TopK",
-    "algorithms.federation.availability.Always": "algorithms.parts.federation.availability.Always",
-    "algorithms.federation.availability.Periodic": "algorithms.parts.federation.availability.Periodic",
-    "algorithms.federation.availability.Trace": "algorithms.parts.federation.availability.Trace",
-    "algorithms.federation.devices.Classes": "algorithms.parts.federation.devices.Classes",
-    "algorithms.federation.devices.Equal": "algorithms.parts.federation.devices.Equal",
-    "algorithms.federation.devices.LogNormal": "algorithms.parts.federation.devices.LogNormal",
-    "algorithms.mixing.graphs.Complete": "algorithms.parts.mixing.graphs.Complete",
-    "algorithms.mixing.graphs.Exponential": "algorithms.parts.mixing.graphs.Exponential",
-    "algorithms.mixing.graphs.OnePeerExponential": "algorithms.parts.mixing.graphs.OnePeerExponential",
-    "algorithms.mixing.graphs.RandomRegular": "algorithms.parts.mixing.graphs.RandomRegular",
-    "algorithms.mixing.graphs.Ring": "algorithms.parts.mixing.graphs.Ring",
-    "algorithms.mixing.graphs.Star": "algorithms.parts.mixing.graphs.Star",
-    "algorithms.mixing.graphs.Torus": "algorithms.parts.mixing.graphs.Torus",
-    "algorithms.pipelining.schedules.GPipe": "algorithms.parts.pipeline.schedules.GPipe",
-    "algorithms.pipelining.schedules.Interleaved": "algorithms.parts.pipeline.schedules.Interleaved",
-    "algorithms.pipelining.schedules.OneFOneB": "algorithms.parts.pipeline.schedules.OneFOneB",
-    "algorithms.pipelining.schedules.ZeroBubble": "algorithms.parts.pipeline.schedules.ZeroBubble",
-    "algorithms.pipelining.schedules.ZeroBubbleV": "algorithms.parts.pipeline.schedules.ZeroBubbleV",
-    "algorithms.splitting.mesh.Mesh": "algorithms.parts.split_models.mesh.Mesh",
-    "hardware.simulated.compute.Fixed": "hardware.simulated.costs.compute.Fixed",
-    "hardware.simulated.compute.Measured": "hardware.simulated.costs.compute.Measured",
-    "hardware.simulated.compute.Roofline": "hardware.simulated.costs.compute.Roofline",
-    "hardware.simulated.devices.gpu.Gpu": "hardware.simulated.costs.gpu.properties.Gpu",
-    "hardware.simulated.gpu.Gpu": "hardware.simulated.costs.gpu.properties.Gpu",
-    "hardware.simulated.memory.SharedMemory": "hardware.simulated.shared_memory.memory.SharedMemory",
-    "hardware.simulated.pricing.kernels.Kernels": "hardware.simulated.costs.gpu.kernels.Kernels",
+    "algorithms.common.optimizers": "algorithms.parts.optimizers.built_in",
+    "algorithms.common.schedules": "algorithms.parts.optimizers.schedules",
+    "algorithms.common.torch_optimizers": "algorithms.parts.optimizers.torch_optimizers",
+    "algorithms.compression.compressor": "algorithms.parts.compression.compressor",
+    "algorithms.compression.power_sgd": "algorithms.parts.compression.power_sgd",
+    "algorithms.compression.quantization": "algorithms.parts.compression.quantization",
+    "algorithms.compression.sparsification": "algorithms.parts.compression.sparsification",
+    "algorithms.federation.availability": "algorithms.parts.federation.availability",
+    "algorithms.federation.devices": "algorithms.parts.federation.devices",
+    "algorithms.mixing.graphs": "algorithms.parts.mixing.graphs",
+    "algorithms.pipelining.schedules": "algorithms.parts.pipeline.schedules",
+    "algorithms.splitting.mesh": "algorithms.parts.split_models.mesh",
+    "hardware.simulated.compute": "hardware.simulated.costs.compute",
+    "hardware.simulated.devices.gpu": "hardware.simulated.costs.gpu.properties",
+    "hardware.simulated.gpu": "hardware.simulated.costs.gpu.properties",
+    "hardware.simulated.memory": "hardware.simulated.shared_memory.memory",
+    "hardware.simulated.pricing.kernels": "hardware.simulated.costs.gpu.kernels",
     "harness.cli.ReportFailures": "harness.commands.run.callbacks.Report",
     "harness.command_line.callbacks.Report": "harness.commands.run.callbacks.Report",
-    "harness.data.Partitioned": "harness.sampling.policies.Partitioned",
-    "harness.data.Replicated": "harness.sampling.policies.Replicated",
-    "harness.data.ReplicatedPerNode": "harness.sampling.policies.ReplicatedPerNode",
-    "harness.data.ShardedPerNode": "harness.sampling.policies.ShardedPerNode",
-    "harness.local_data.ByLabel": "harness.sampling.local_policies.ByLabel",
-    "harness.local_data.Dirichlet": "harness.sampling.local_policies.Dirichlet",
-    "harness.local_data.Sharded": "harness.sampling.local_policies.Sharded",
-    "harness.problems.convolutional.ResNet": "harness.problems.built_in.convolutional.ResNet",
-    "harness.problems.convolutional.SmallCNN": "harness.problems.built_in.convolutional.SmallCNN",
-    "harness.problems.custom.supervised.Supervised": "harness.problems.users.custom.supervised.Supervised",
-    "harness.problems.huggingface.causal_lm.CausalLM": "harness.problems.users.huggingface.causal_lm.CausalLM",
-    "harness.problems.imagenet.BottleneckResNet": "harness.problems.built_in.imagenet.BottleneckResNet",
-    "harness.problems.imagenet.VGG16": "harness.problems.built_in.imagenet.VGG16",
-    "harness.problems.least_squares.LeastSquares": "harness.problems.built_in.least_squares.LeastSquares",
-    "harness.problems.llama.Llama": "harness.problems.built_in.llama.Llama",
-    "harness.problems.logistic_regression.LogisticRegression": "harness.problems.built_in.logistic_regression.LogisticRegression",
-    "harness.problems.matrix_completion.MatrixCompletion": "harness.problems.built_in.matrix_completion.MatrixCompletion",
-    "harness.problems.mlp.DigitsMLP": "harness.problems.built_in.mlp.DigitsMLP",
-    "harness.problems.sized.Sized": "harness.problems.built_in.sized.Sized",
-    "harness.problems.svm.LinearSVM": "harness.problems.built_in.svm.LinearSVM",
-    "harness.problems.table.Table": "harness.problems.users.table.problem.Table",
-    "harness.problems.text.CharacterTransformer": "harness.problems.built_in.text.CharacterTransformer",
+    "harness.data": "harness.sampling.policies",
+    "harness.local_data": "harness.sampling.local_policies",
+    "harness.problems.convolutional": "harness.problems.built_in.convolutional",
+    "harness.problems.custom.supervised": "harness.problems.users.custom.supervised",
+    "harness.problems.huggingface.causal_lm": "harness.problems.users.huggingface.causal_lm",
+    "harness.problems.imagenet": "harness.problems.built_in.imagenet",
+    "harness.problems.least_squares": "harness.problems.built_in.least_squares",
+    "harness.problems.llama": "harness.problems.built_in.llama",
+    "harness.problems.logistic_regression": "harness.problems.built_in.logistic_regression",
+    "harness.problems.matrix_completion": "harness.problems.built_in.matrix_completion",
+    "harness.problems.mlp": "harness.problems.built_in.mlp",
+    "harness.problems.sized": "harness.problems.built_in.sized",
+    "harness.problems.svm": "harness.problems.built_in.svm",
+    "harness.problems.table": "harness.problems.users.table.problem",
+    "harness.problems.text": "harness.problems.built_in.text",
     "harness.report.Report": "harness.commands.run.callbacks.Report",
-    "harness.samples.local_policies.ByLabel": "harness.sampling.local_policies.ByLabel",
-    "harness.samples.local_policies.Dirichlet": "harness.sampling.local_policies.Dirichlet",
-    "harness.samples.local_policies.Sharded": "harness.sampling.local_policies.Sharded",
-    "harness.samples.policies.Partitioned": "harness.sampling.policies.Partitioned",
-    "harness.samples.policies.Replicated": "harness.sampling.policies.Replicated",
-    "harness.samples.policies.ReplicatedPerNode": "harness.sampling.policies.ReplicatedPerNode",
-    "harness.samples.policies.ShardedPerNode": "harness.sampling.policies.ShardedPerNode",
-    "harness.samples.splits.ByLabel": "harness.sampling.splits.ByLabel",
-    "harness.samples.splits.Dirichlet": "harness.sampling.splits.Dirichlet",
-    "harness.samples.splits.IID": "harness.sampling.splits.IID",
-    "harness.samples.streaming.Streamed": "harness.sampling.streaming.Streamed",
-    "harness.setup.Settings": "harness.runner.setup.Settings",
-    "harness.splits.ByLabel": "harness.sampling.splits.ByLabel",
-    "harness.splits.Dirichlet": "harness.sampling.splits.Dirichlet",
-    "harness.splits.IID": "harness.sampling.splits.IID",
-    "harness.streaming.Streamed": "harness.sampling.streaming.Streamed",
-    "harness.tracking.Files": "harness.records.tracking.Files",
-    "harness.tracking.Nothing": "harness.records.tracking.Nothing",
-    "harness.tracking.WandB": "harness.records.tracking.WandB",
+    "harness.runner.setup.Settings": "harness.runner.settings.Settings",
+    "harness.samples.local_policies": "harness.sampling.local_policies",
+    "harness.samples.policies": "harness.sampling.policies",
+    "harness.samples.splits": "harness.sampling.splits",
+    "harness.samples.streaming": "harness.sampling.streaming",
+    "harness.setup.Settings": "harness.runner.settings.Settings",
+    "harness.splits": "harness.sampling.splits",
+    "harness.streaming": "harness.sampling.streaming",
+    "harness.tracking": "harness.records.tracking",
 }
 
 
-def current_name(path: str) -> str:
-    """Return today's name of a class."""
-    return RENAMED.get(path, path)
+def find_current_name(path: str, folders: Sequence[str] = ()) -> str:
+    """Return today's dotted name of a class. A user's module keeps its name, even if one of ours once had it.
+
+    Args:
+        folders: the folders with the user's modules that are not yet on `sys.path`.
+
+    >>> find_current_name("harness.data.Partitioned"), find_current_name("torch.optim.SGD")
+    ('harness.sampling.policies.Partitioned', 'torch.optim.SGD')
+    """
+    module, _, name = path.rpartition(".")
+    if path not in RENAMED and module not in RENAMED:
+        return path
+    if not has_ours(path) and users_module(path, folders):
+        return path
+    return RENAMED.get(path) or f"{RENAMED[module]}.{name}"
+
+
+def rename_classes_(node: Any) -> None:
+    """Give each `_target_` in a nesting of dicts and lists today's name."""
+    if isinstance(node, list):
+        for child in node:
+            rename_classes_(child)
+    elif isinstance(node, dict):
+        if isinstance(node.get("_target_"), str):
+            node["_target_"] = find_current_name(node["_target_"])
+        for child in node.values():
+            rename_classes_(child)

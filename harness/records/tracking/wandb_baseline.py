@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING, Any, override
 from harness.environment.claims import claim
 from harness.environment.working_directory import typed_in
 from harness.errors import UserError
-from harness.records.baselines import Reference, find_stored
+from harness.records.baselines import BaselineReader, Reference
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
-from harness.records.old_baselines import read_old_baseline
+from harness.records.migrations.baselines import StoredRun
 from harness.records.record import Record
 from harness.records.speedup import Speedup
 from harness.records.time_scale import ID, RECORD_AGE, find_median_factor, scale_rows
@@ -74,7 +74,9 @@ def find_baseline(record: Record) -> Reference | None:
     baseline_id = summary.get(ID)
     if not baseline_id or baseline_id == summary.get("run/id") or "speedup/baseline_extent" in summary:
         return None
-    return find_stored(record, baseline_id) or read_old_baseline(record, baseline_id)
+    run = StoredRun(record.directory, record.manifest(), summary)
+    baseline = BaselineReader([run]).find(run, baseline_id)
+    return baseline if baseline and baseline.rows else None
 
 
 def add_points(rows: Sequence[Row], probes: Sequence[Row], summary: Summary, baseline: Reference | None) -> list[Row]:
@@ -92,7 +94,7 @@ def add_points(rows: Sequence[Row], probes: Sequence[Row], summary: Summary, bas
     return extended
 
 
-def write_baseline(settings: "WandB", baseline: Reference, before: datetime) -> list[Path]:
+def write_baseline(settings: WandB, baseline: Reference, before: datetime) -> list[Path]:
     """Write a baseline as an offline run, unless the server has it. Return its folders that wait for their upload.
 
     Args:
@@ -113,7 +115,7 @@ def write_baseline(settings: "WandB", baseline: Reference, before: datetime) -> 
     return [folder for folder in unsent(settings, info.id) if is_in_project(settings, folder, info.id)]
 
 
-def _write_folder(settings: "WandB", info: RunInfo, baseline: Reference, started: datetime) -> None:
+def _write_folder(settings: WandB, info: RunInfo, baseline: Reference, started: datetime) -> None:
     """Write the folder under another name first, so that nobody finds a part of it."""
     home = Path(settings.directory, "wandb").absolute()
     home.mkdir(parents=True, exist_ok=True)
@@ -138,7 +140,7 @@ class BaselineTracker(Tracker):
     def __init__(
         self,
         tracker: Tracker,
-        settings: "WandB",
+        settings: WandB,
         info: RunInfo,
         started: datetime,
         upload: Callable[[Sequence[Path]], None] | None = None,

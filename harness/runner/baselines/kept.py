@@ -21,11 +21,9 @@ from typing import Any
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.records.baselines import BEST, Reference, read_baselines, write_baselines
 from harness.records.canonical import digest
-from harness.records.old_baselines import add_manifest
 from harness.records.record import KEPT_BASELINES
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.setup import Setup
-from harness.settings.build import class_path
 
 FILE = KEPT_BASELINES
 # These settings do not change the speed of one worker.
@@ -40,7 +38,7 @@ class KeptBaselines:
 
     Attributes:
         is_resumed: whether an earlier command has begun this run.
-        predates: whether the earlier command kept no baselines, because of its version or `baseline=none`.
+        are_lacking: whether the run has a checkpoint but no file of baselines, as after `baseline=none`.
         were_cut: whether an earlier command was interrupted during a baseline, which may happen to this command too.
     """
 
@@ -48,10 +46,10 @@ class KeptBaselines:
         self._setup = setup
         self._folder = folder if setup.settings.baseline != "none" else None
         resumable = self._folder if setup.settings.checkpoint.is_on else None
-        stored = _read_state(resumable, setup.settings.runs_dir) if resumable else {}
+        stored = _read_state(resumable) if resumable else {}
         has_checkpoint = bool(resumable and CheckpointFolder(resumable).latest())
         self.is_resumed = bool(stored) or has_checkpoint
-        self.predates = has_checkpoint and not stored
+        self.are_lacking = has_checkpoint and not stored
 
         mode = setup.settings.baseline
         hashes = _hash_settings(setup) if resumable else {}
@@ -60,7 +58,7 @@ class KeptBaselines:
         self._add_changed_settings(hashes)
         if mode != self._content["asked"] and mode != "auto":
             self._switch_mode(mode)
-        if self.predates and mode in ("auto", "fresh", "tuned"):
+        if self.are_lacking and mode in ("auto", "fresh", "tuned"):
             self._content["begun"] = {"baseline": 2, "alone": 2}  # train neither: one that was begun twice is left out
         self.were_cut = any(role not in self._content["runs"] for role in self._content["begun"])
         self._write_file()
@@ -68,10 +66,6 @@ class KeptBaselines:
     def _add_changed_settings(self, hashes: dict[str, str]) -> None:
         """Add to `_changed` the settings whose hashes differ from those of the run's first command."""
         first_hashes = self._content["settings"]
-        for group in hashes.keys() & {"algorithm", "hardware"}:
-            # Releases up to 0.6 hashed a class with its module. Such a hash of the same class counts as no change.
-            if first_hashes.get(group) == digest(class_path(getattr(self._setup, group))):
-                first_hashes[group] = hashes[group]
         different = [key for key, value in hashes.items() if first_hashes.get(key, value) != value]
         self._changed += [key for key in different if key not in self._changed]
 
@@ -130,13 +124,13 @@ class KeptBaselines:
             write_baselines(self._folder / FILE, self._content if is_resumable else {"runs": self._content["runs"]})
 
 
-def _read_state(folder: Path, runs_dir: str) -> dict[str, Any]:
+def _read_state(folder: Path) -> dict[str, Any]:
     """Return what an earlier command with checkpoints has stored; {} if the file is missing or damaged."""
     content = read_baselines(folder / FILE)
     if not content.keys() >= {"asked", "settings", "changed", "begun"}:
         return {}
     content["runs"].pop(BEST, None)  # a sweep has chosen it for the run as it was before the resume
-    return content | {"runs": {role: add_manifest(run, folder, runs_dir) for role, run in content["runs"].items()}}
+    return content
 
 
 def _hash_settings(setup: Setup) -> dict[str, str]:

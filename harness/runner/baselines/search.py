@@ -124,8 +124,8 @@ class _Search:
         setup = self.setup
         if setup.algorithm.compared_with == "itself":
             return make_sequential(setup)
-        if self.kept.predates and _find_by_name(make_matching_baseline(setup), self.index):
-            return make_matching_baseline(setup)  # earlier versions trained this one
+        if self.kept.are_lacking and _find_by_name(make_matching_baseline(setup), self.index):
+            return make_matching_baseline(setup)
         sequential = make_baseline(setup)
         return sequential if self._is_run_itself(sequential) else size.thin_history(sequential)
 
@@ -157,7 +157,7 @@ class _Search:
         needs_all_ranks = baseline.hardware.joins_world and self.setup.num_workers == 1
         if self._is_run_itself(baseline) or needs_all_ranks:
             return None
-        if self.kept.predates and (earlier := _find_by_name(baseline, self.index)):
+        if self.kept.are_lacking and (earlier := _find_by_name(baseline, self.index)):
             return earlier
 
         # The run on one worker gives only a throughput, for which its first steps suffice.
@@ -304,7 +304,7 @@ def _find_recorded(baseline: Setup, index: RunIndex, progress: Progress) -> Refe
 
 
 def _find_by_name(baseline: Setup, index: RunIndex) -> Reference | None:
-    """Return the baseline of a run of an earlier version: the last run with the same name, settings and length."""
+    """Return a baseline for a run whose folder lacks it: the last run with the same name, settings and length."""
     info = describe_run(baseline, {}, None)
     for entry in reversed(index.entries()):
         if entry.name == info.name and entry.status == "finished" and (record := index.get(entry.id)):

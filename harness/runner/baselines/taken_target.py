@@ -14,8 +14,10 @@ from typing import Any
 
 from harness.budget import USUAL_EPOCHS, Budget
 from harness.environment.claims import claim
+from harness.errors import UserError
 from harness.records.canonical import to_json
 from harness.records.index import RunIndex, key
+from harness.records.migrations.sweeps import identify_indexed_target
 from harness.records.record import Record
 from harness.runner.baselines.setups import make_matching_baseline
 from harness.runner.baselines.size import why_no_room
@@ -24,6 +26,7 @@ from harness.runner.baselines.trials import use_whole_budget, why_not_tunable
 from harness.runner.baselines.tuned import make_baseline_with, make_origin, run_baseline_search
 from harness.runner.identity import identify_problem
 from harness.runner.setup import Setup
+from harness.settings.folders import shown
 from harness.terminal.progress import Progress
 from harness.tuning.learning_rate import SEEDS
 from harness.tuning.level import Learning, find_best_learning, name_level
@@ -81,10 +84,19 @@ def _find_shared_learning(setup: Setup, progress: Progress) -> Learning:
     file = Path(sweep.directory, name)
     with claim(str(file)):  # a lock, since another job may be searching now
         if file.exists():
-            return Learning(**json.loads(file.read_text(encoding="utf-8")))
+            return _read_learning(file)
         learning = _find_learning(setup, progress)
         Record(file.parent).attach(name, lambda aside: aside.write_text(to_json(vars(learning)), encoding="utf-8"))
         return learning
+
+
+def _read_learning(file: Path) -> Learning:
+    """Return the sequential run from which a sweep has taken its target, or refuse a damaged file."""
+    try:
+        return Learning(**{name: float(number) for name, number in json.loads(file.read_text("utf-8")).items()})
+    except (AttributeError, OSError, TypeError, ValueError) as error:
+        fix = "restore it from a copy, or delete it, so that the sweep takes a target again"
+        raise UserError(f"{shown(file)} has the sweep's target, but cannot be read: {fix}") from error
 
 
 def _find_learning(setup: Setup, progress: Progress) -> Learning:
@@ -96,8 +108,8 @@ def _find_learning(setup: Setup, progress: Progress) -> Learning:
     origin = make_origin(setup)
     run_key = key({"target": origin.key, "epochs": epochs})
     keys = [run_key]
-    if sweep := setup.invocation.sweep:  # release 0.17 kept a sweep's target under this key
-        keys.insert(0, key({"target": [sweep.directory, identify_problem(setup), target.metric, target.rises]}))
+    if sweep := setup.invocation.sweep:
+        keys.insert(0, identify_indexed_target(sweep.directory, identify_problem(setup), target))
     with claim(run_key):  # a lock, since another command may be searching now
         for record in map(index.find, keys):
             if record is not None and not origin.dependencies.changed(record):

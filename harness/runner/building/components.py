@@ -24,7 +24,6 @@ from harness.records.tracking import DEFAULT_PROJECT, Tracking, WandB
 from harness.records.tracking.users_tracker import wrap_tracker
 from harness.runner.defaults import apply_rules_
 from harness.runner.defaults.batch import find_num_workers
-from harness.runner.defaults.earlier import keep_sweeps_defaults_
 from harness.runner.kinds import choose_kind
 from harness.runner.scaling import Measurements
 from harness.runner.settings import WORKERS, Settings, Weights
@@ -50,7 +49,6 @@ SECTIONS |= {"loader": Loader, "measured": Measurements}
 def build_unscaled_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
     """Return the setup as `build_setup` does, without the effect of `measured.*`. The settings in `kept` stay."""
     defaults = Defaults(config, Invocation.current(), kept)
-    keep_sweeps_defaults_(defaults)
     _mark_typed_project_(defaults)
     try:
         setup = build_components(config)
@@ -59,7 +57,7 @@ def build_unscaled_setup(config: DictConfig, kept: Collection[str] = ()) -> Setu
     setup = apply_rules_(defaults, setup, choose_kind(setup.problem, setup.timed_as).rules)
     check_job_folder(setup.invocation, defaults.notes)
     tracker_names_workers = _name_workers_(config, setup)
-    if not (tracker_names_workers or any(defaults.notes.values())):
+    if not (tracker_names_workers or any(defaults.notes.values()) or setup.invocation.sibling):
         return setup
     # Build again, since other settings may refer to the replaced defaults, as the name of a run on W&B does.
     is_problem_stale = re.search(r"\$\{(algorithm|hardware|budget)\.", str(OmegaConf.to_container(config.problem)))

@@ -4,7 +4,7 @@ A rule is a function of the `Defaults` and a `Setup`. It writes its values into 
 that the later rules get. It changes nothing that the user has typed or written.
 
 A default "gives way" if a rule replaces it. "Our" files are those in conf/, unlike the user's. `defaults.has(key)` says
-whether a setting is still our default. `defaults.sweep_predates(...)` lets an old sweep resume without a newer rule.
+whether a setting is still our default.
 
 Rules go by what the problem's file says and by what the algorithm declares. So an option that is extended under another
 name gets the same values, and so do algorithms that compute the same steps.
@@ -13,13 +13,14 @@ name gets the same values, and so do algorithms that compute the same steps.
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from harness.runner.defaults import baseline, batch, epochs, optimizer, options, rate, workers
+from harness.runner.defaults import baseline, batch, epochs, optimizer, options, rate, sibling, workers
 from harness.runner.setup import Setup
 from harness.settings.defaults import Defaults
 
 Rule = Callable[[Defaults, Setup], Setup]
 
 RULES: tuple[Rule, ...] = (
+    sibling.take_siblings_conditions_,
     options.drop_foreign_test_file_,
     options.follow_suggestions_,
     options.follow_hints_,
@@ -35,6 +36,7 @@ RULES: tuple[Rule, ...] = (
     optimizer.choose_optimizer_,
     rate.choose_rate_,
     epochs.choose_epochs_,
+    sibling.take_siblings_training_,
     baseline.choose_baseline_settings,
 )
 # If the user's choices are not known, every setting counts as chosen. Clients get their workers all the same.

@@ -18,7 +18,7 @@ from harness.runner.defaults.keys import BATCH, PROBLEMS_BATCH, rebuild_group, r
 from harness.runner.defaults.recipe import find_batch_recipe, get_recipe
 from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
-from harness.settings.defaults import ABSENT, OWN_DATA_MARK, Defaults, written
+from harness.settings.defaults import ABSENT, Defaults, written
 from harness.settings.resolvers import PER_WORKER
 
 MICRO_BATCHES = "algorithm.micro_batches"
@@ -32,7 +32,7 @@ _WORKER_COUNT_CHECKS = (check_ranks, check_devices_exist, fit_workers_to_layers)
 def divide_among_used_workers_(defaults: Defaults, setup: Setup) -> Setup:
     """Resolve `${per_worker:...}` for the workers that train, which may be fewer than the hardware offers."""
     config = defaults.config
-    if PER_WORKER not in str(config) or defaults.sweep_predates(OWN_DATA_MARK):
+    if PER_WORKER not in str(config):
         return setup
     used = find_num_workers(setup)
     if used != config.hardware.num_workers:

@@ -8,7 +8,7 @@ from harness.data_files.unpacking import SUFFIXES
 from harness.problems.hints import get_hints
 from harness.runner.defaults.keys import replace_setting_
 from harness.runner.setup import Setup
-from harness.settings.defaults import OWN_DATA_MARK, SAVED_NAMES_MARK, Defaults
+from harness.settings.defaults import Defaults
 from harness.settings.users_files import list_values
 
 PATH = "problem.path"
@@ -20,7 +20,7 @@ _ADDITIONS = (r"[._-](tr|train|training)", r"\.(txt|text|dat|data|libsvm|svm|svm
 
 def drop_foreign_test_file_(defaults: Defaults, setup: Setup) -> Setup:
     """Leave out the test file of one of our presets, if the run does not train on that preset's training file."""
-    if not defaults.has(TEST_PATH) or defaults.sweep_predates(OWN_DATA_MARK):
+    if not defaults.has(TEST_PATH):
         return setup
     test_path = defaults.config.problem.test_path
     if test_path is None:
@@ -30,7 +30,7 @@ def drop_foreign_test_file_(defaults: Defaults, setup: Setup) -> Setup:
     published_name = defaults.find_our_value(PATH)
     if name == published_name:  # the run trains on the preset's own file
         return setup
-    if not _is_saved_name(file.name, str(published_name)) or defaults.sweep_predates(SAVED_NAMES_MARK):
+    if not _is_saved_name(file.name, str(published_name)):
         return replace_setting_(defaults, setup, TEST_PATH, None, f"{test_path} belongs to another training file")
     if defaults.config.problem.get("download") or locate(test_path).is_file():
         return setup

@@ -33,7 +33,7 @@ from harness.runner.defaults.keys import BATCH_RATE, RATE, SAMPLE_RATE, SGD_RATE
 from harness.runner.defaults.recipe import build_recipe_optimizer, find_any_recipe, find_batch_recipe, is_same_kind
 from harness.runner.defaults.stable_rate import find_stable_rate, is_unmeasured
 from harness.runner.setup import Setup
-from harness.settings.defaults import BATCH_RATE_MARK, OWN_DATA_MARK, Defaults, written
+from harness.settings.defaults import Defaults, written
 
 # The highest default rates of optimizers that normalise their steps. A class of torch.optim has its own default.
 USUAL_RATES = {"Adam": 4e-3, "Muon": 1e-2, "SignSGD": 1e-3}
@@ -124,7 +124,7 @@ def _keeps_sample_rate(defaults: Defaults) -> bool:
     """
     if defaults.is_typed("problem.learning_rate") and not defaults.is_typed("problem.minibatch_learning_rate"):
         return True
-    return defaults.sweep_predates(BATCH_RATE_MARK) or defaults.is_also_chosen(RATE)
+    return defaults.is_also_chosen(RATE)
 
 
 def _has_unsuited_number(defaults: Defaults, setup: Setup, has_recipes_optimizer: bool) -> bool:
@@ -132,7 +132,7 @@ def _has_unsuited_number(defaults: Defaults, setup: Setup, has_recipes_optimizer
     optimizer = setup.algorithm.known_settings.optimizer
     if optimizer is None or not defaults.has(RATE) or written(defaults.config, RATE) in (BATCH_RATE, SAMPLE_RATE):
         return False
-    if _is_built_in(defaults, setup) or defaults.sweep_predates(OWN_DATA_MARK):
+    if _is_built_in(defaults, setup):
         return False
     if has_recipes_optimizer or defaults.has(SGD_RATE) or not normalises_steps(optimizer):
         return True

@@ -18,7 +18,7 @@ from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
 from harness.sampling.splits import ByUser, check_users
 from harness.settings.build import build
-from harness.settings.defaults import USERS_MARK, Defaults
+from harness.settings.defaults import Defaults
 
 CLIENTS = "algorithm.num_clients"
 NAMES_USERS = "algorithm.availability.names_users"
@@ -56,7 +56,7 @@ def name_users_in_trace_(defaults: Defaults, setup: Setup) -> Setup:
         return setup
     if not isinstance(algorithm.partition, ByUser):
         return setup
-    if defaults.is_chosen(NAMES_USERS) or defaults.sweep_predates(USERS_MARK):
+    if defaults.is_chosen(NAMES_USERS):
         return setup
     algorithm.partition.check_labels(setup.problem, "algorithm/partition", "algorithm/partition=iid")
     if not algorithm.is_client_a_user(setup.problem):

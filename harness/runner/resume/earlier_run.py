@@ -17,10 +17,10 @@ from harness.data_files import reads
 from harness.errors import TooManyFaults, UserError, require
 from harness.libraries import LIBRARIES
 from harness.records import users_code
-from harness.records.canonical import differences, list_settings_kept_off, plain, state_old_behaviour
+from harness.records.canonical import differences, plain
 from harness.records.changed_files import ChangedFile, FileChanges
+from harness.records.class_defaults import TAGGED, list_option_overrides
 from harness.records.jobs import AUTO, Command, Job, jobs_of
-from harness.records.manifest import read_num_hosts
 from harness.records.mentions import texts_in
 from harness.records.places import MOST_FILES, Places, places_entry
 from harness.records.record import Record, has_run
@@ -28,6 +28,7 @@ from harness.runner.resume.stored_settings import has_setting, list_derived_sett
 from harness.runner.resume.unused_folder import delete_run_folder
 from harness.runner.setup import Setup
 from harness.settings.build import setting_names
+from harness.settings.defaults import Defaults
 from harness.settings.folders import folders, shown
 from harness.settings.from_environment import Key, dotted, is_hidden, stands_for
 from harness.settings.invocation import Invocation
@@ -96,19 +97,25 @@ class Earlier(Record):
         return self._compare_environment()[0]
 
     def has_same_settings(self) -> bool:
-        """Return whether the stored and current settings are equal, ignoring `tracking` and fields added since."""
+        """Return whether the stored and current settings are equal, ignoring `tracking` and defaults that changed."""
         manifest, changed_keys = self._compare_environment()
         derived = list_derived_settings(self.setup, manifest)  # the keys whose differences do not count
-        if sorted(manifest.get("arguments", ())) == sorted(_drop_resume(self.setup.invocation.arguments)):
-            # The same command may have had other defaults in an earlier version.
-            derived += [*self.setup.suited, *manifest.get("suited", ())]
-            derived += list_settings_kept_off(manifest["config"], self.config)
         if self.setup.settings.checkpoint.resume_from is None:
             derived.append("checkpoint.resume_from")
-        # A field that was added since is no difference, but a new free-form argument is one.
         different = (key for key, _, _ in differences(manifest["config"], plain(self.config)) if key not in derived)
-        relevant = (key for key in different if has_setting(manifest["config"], key) or _is_argument(self.setup, key))
+        # A field that was added since is no difference, but a new free-form argument is one.
+        relevant = [key for key in different if has_setting(manifest["config"], key) or _is_argument(self.setup, key)]
+        if self._is_same_command(manifest):  # then only an edit of the user's files is a difference
+            adapted = [*self.setup.suited, *manifest.get("suited", ())]
+            defaults = Defaults(DictConfig({}), self.setup.invocation)
+            relevant = [key for key in relevant if defaults.is_in_users_file(key) and key not in adapted]
         return not changed_keys and all(key.startswith("tracking") for key in relevant)
+
+    def _is_same_command(self, manifest: Mapping[str, Any]) -> bool:
+        """Return whether the run has the same arguments and options as the stored one."""
+        options = {f"{group}={self.setup.choices[group]}" for group in TAGGED}
+        stored = {*list_option_overrides(manifest), *manifest.get("arguments", ())}
+        return "arguments" in manifest and stored == options.union(_drop_resume(self.setup.invocation.arguments))
 
     def notes(self) -> list[str]:
         """Return one line for each change to the environment or the code since the run last started."""
@@ -125,7 +132,7 @@ class Earlier(Record):
 
     def _compare_environment(self) -> tuple[dict[str, Any], list[str]]:
         """Return the result of `manifest`, and the keys of the settings whose values from the environment changed."""
-        manifest = state_old_behaviour(super().manifest(), self.config)
+        manifest = super().manifest()
         changed_keys = list[str]()
         from_environment = {dotted(setting.key): setting for setting in self.setup.from_environment}
 
@@ -214,7 +221,7 @@ def explain_resuming(setup: Setup, directory: Path, failure: BaseException | Non
     words = [f"resume={shown(directory)}"]
     world = find_world(os.environ) if setup.hardware.joins_world else None
     if world is not None:
-        num_hosts = read_num_hosts(Record(directory).manifest())
+        num_hosts = Record(directory).manifest().get("num_hosts")
         script = "run.py" if command.endswith("run.py") else f"--no-python {command}"
         if world.launcher == SUBMITIT:
             words = ["-m", f"resume={shown(Path(setup.invocation.sweep.directory))}"]

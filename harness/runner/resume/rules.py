@@ -11,11 +11,12 @@ from algorithms.parts.combining.rules import Mean
 from algorithms.parts.compression.compressor import Uncompressed
 from harness.core.checkpoints.folder import Checkpoint, CheckpointFolder
 from harness.errors import UserError, require
-from harness.records.canonical import differences, is_same_class, plain
-from harness.records.manifest import RunInfo, read_num_hosts
+from harness.records.canonical import differences, plain
+from harness.records.manifest import RunInfo
 from harness.runner.program.stream_division import divide_stream, is_divided
-from harness.runner.resume.stored_settings import KEPT, LAYOUT, Typed, has_other_rate, has_setting
+from harness.runner.resume.stored_settings import LAYOUT, Typed, has_other_rate, has_setting
 from harness.runner.setup import Setup
+from harness.runner.stored_values import TRAINING
 from harness.sampling.policies import Partitioned
 from harness.settings.folders import shown
 
@@ -91,7 +92,7 @@ class Resume:
     @cached_property
     def rehosting(self) -> list[Change]:
         """The change of the number of hosts, if there is one. It alters the times, and no values."""
-        before = read_num_hosts(self.manifest)
+        before = self.manifest.get("num_hosts")
         now = self.info.num_hosts
         return [("hosts", before, now)] if before and now and before != now else []
 
@@ -177,9 +178,9 @@ class Resume:
         """Refuse settings that a resume cannot change, and a run that has ended and would only repeat itself."""
         allowed = [*self.moving, *self.limits]
         for key, old, new in self.changes:
-            group = key.partition(".")[0]  # `KEPT` has the groups that define the training, such as `problem`
+            group = key.partition(".")[0]
             changes_augmentation = key == "loader.seed_by" and old is not None
-            changes_training = group in KEPT or key == "weights.load" or changes_augmentation
+            changes_training = group in TRAINING or key == "weights.load" or changes_augmentation
             is_steering = _find_algorithm_field(key) in STEERING
             is_allowed = (key, old, new) in allowed or is_steering or key == "budget.observations"
             if changes_training and not is_allowed:
@@ -303,8 +304,7 @@ def _find_last_finite(checkpoints: Sequence[Checkpoint]) -> Checkpoint:
 def _is_off(value: Any) -> bool:
     """Return whether a setting is turned off, so that the algorithm acts like one that lacks the setting."""
     if value and isinstance(value, Mapping):
-        target = value.get("_target_", "")
-        return any(is_same_class(target, f"{cls.__module__}.{cls.__name__}") for cls in (Uncompressed, Mean))
+        return value.get("_target_") in [f"{cls.__module__}.{cls.__name__}" for cls in (Uncompressed, Mean)]
     return not value
 
 

@@ -26,7 +26,7 @@ from harness.runner.identity import describe_run
 from harness.runner.resume.earlier_run import Earlier, choose_action, identify_command, reenter_earlier_folder
 from harness.runner.resume.lock import FolderInUse, lock_folder
 from harness.runner.resume.preparation import describe_changed_files, prepare_resume
-from harness.runner.resume.stored_settings import keep_earlier_values_, restore_settings, split_as_saved
+from harness.runner.resume.stored_settings import restore_settings
 from harness.runner.resume.unused_folder import delete_run_folder
 from harness.runner.setup import Setup
 from harness.runner.show_command import format_show_command
@@ -158,12 +158,10 @@ class RunFolder:
             self._is_locked = True
 
     def _restore_settings(self, setup: Setup) -> Setup:
-        """Return the setup with the stored run's settings, and with the behaviour of the version that began it."""
-        record = Record(setup.invocation.directory)
-        setup, self._notes = restore_settings(self._config, setup, self._read_earlier(setup))
-        if keep_earlier_values_(self._config, setup, record):
-            setup = split_as_saved(rebuild_setup(self._config, setup), record)
-        return replace(setup, problem=keep_definition(setup.problem, record.manifest()))
+        """Return the setup with the stored run's settings, and with its way to evaluate the loss."""
+        earlier = self._read_earlier(setup)
+        setup, self._notes = restore_settings(self._config, setup, earlier)
+        return replace(setup, problem=keep_definition(setup.problem, earlier.manifest()))
 
     def _restore_steps(self, setup: Setup) -> Setup:
         """Return the setup with the step times that the run has recorded, unless `hardware.compute` has changed."""

@@ -1,36 +1,33 @@
 """Restores a resumed run's stored settings, even if defaults have changed, and keeps its global batch and rate.
 
-Only what is typed beside `resume=` counts as a change. A setting that the run's version lacked takes its default.
+Only what is typed beside `resume=` counts as a change.
 """
 
 import math
-from collections.abc import Iterator, Mapping
-from dataclasses import MISSING, fields, is_dataclass, replace
+from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from omegaconf import DictConfig, OmegaConf, open_dict
+from omegaconf import DictConfig
 
 from hardware.real.cores.topology import read_topology
 from hardware.real.machine import RealMachine
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
-from harness.records.canonical import differences, plain
+from harness.records.class_defaults import list_option_overrides
 from harness.records.record import Record
 from harness.runner.build import rebuild_setup
 from harness.runner.checkpoint_weights import COPIES
 from harness.runner.checks import apply_checks
 from harness.runner.checks.workers import fit_workers_to_layers
-from harness.runner.identity import identify_problem
 from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
-from harness.settings.arguments import list_changed_overrides
-from harness.settings.build import setting_names
+from harness.runner.stored_values import restore_values_
+from harness.settings.arguments import list_changed_overrides, read_setting_key
+from harness.settings.defaults import overlaps
 from harness.settings.folders import shown
-from harness.settings.from_environment import is_hidden, leaves
 
-# These groups keep their stored values. `algorithm` is last, since its settings may refer to the others.
-KEPT = ("problem", "timed_as", "data", "seed", "budget", "algorithm")
 LAYOUT = (  # the settings of algorithms that decide how a step is computed, but not its result
     *("batch_size", "linear_scaling", "accumulate", "micro_batches", "bucket_bytes", "balance", "pipeline_schedule"),
     *("mesh", "shard_size", "shard_data", "shard_frozen", "distributed_optimizer", "reshard_after_forward", "prefetch"),
@@ -46,10 +43,8 @@ class Typed:
     """The settings and options that the user has typed now with other values than when the run last started."""
 
     def __init__(self, setup: Setup, manifest: Mapping[str, Any]) -> None:
-        new = list_changed_overrides(manifest.get("arguments", ()), setup.invocation.arguments)
-        # An override has the form `+key=value`, `group/part=option` or `group@key=option`.
-        keys = (word.partition("=")[0].lstrip("+~").rpartition("@")[2] for word in new)
-        self.keys = {key.replace("/", ".") for key in keys}
+        earlier = [*list_option_overrides(manifest), *manifest.get("arguments", ())]
+        self.keys = set(map(read_setting_key, list_changed_overrides(earlier, setup.invocation.arguments)))
 
     def covers(self, key: str) -> bool:
         """Return whether the user has typed this setting, a key below it, or a key above it.
@@ -57,7 +52,7 @@ class Typed:
         Typing `algorithm=...` covers only the algorithm's class and its `LAYOUT` settings.
         """
         keys = self.keys - {"algorithm"}
-        if any(f"{key}.".startswith(f"{typed}.") or typed.startswith(f"{key}.") for typed in keys):
+        if overlaps(key, keys):
             return True
         is_layout = key.startswith("algorithm.") and key.split(".")[1] in ("_target_", *LAYOUT)
         follows_algorithm = is_layout and "algorithm" in self.keys
@@ -72,69 +67,43 @@ def restore_settings(config: DictConfig, setup: Setup, record: Record) -> tuple[
         UserError: if the workers cannot divide the run's global batch.
     """
     manifest = record.manifest()
-    notes = []
     typed = Typed(setup, manifest)
-    stored = manifest["config"]
-    # Earlier versions added no workers for federated clients, and took slow cores too.
     # `setup.suited` has the settings whose defaults the harness has adapted to this run.
-    if WORKERS in setup.suited or (_has_used_slow_cores(setup, manifest) and not typed.covers(WORKERS)):
+    keeps_workers = WORKERS in setup.suited or (_has_used_slow_cores(setup, manifest) and not typed.covers(WORKERS))
+    if keeps_workers:
         config.hardware.num_workers = manifest["num_workers"]
         setup = rebuild_setup(config, setup)
-    if _keep_gloo_(config, manifest, typed):
-        setup = rebuild_setup(config, setup)
-    for key, place in _find_servers_place(manifest).items():  # until release 0.7, the number of workers decided it
-        if not typed.covers(key) and OmegaConf.select(config, key) != place:
-            OmegaConf.update(config, key, place, force_add=True)
-            setup = rebuild_setup(config, setup)
+
+    def is_exempt(key: str) -> bool:
+        return typed.covers(key) or key == "checkpoint.resume_from" or (key == WORKERS and keeps_workers)
 
     # Undo every difference from the stored settings that the user has not typed.
     setup = replace(setup, suited=dict.fromkeys(manifest.get("suited", ()), ""))
-    for group in KEPT:
-        if group not in stored or group not in config:
-            continue
-        component = getattr(setup.settings if group in ("seed", "budget") else setup, group)
-        for key, old, new in list(_find_untyped_changes(stored[group], config, group, component, typed)):
-            with open_dict(config):
-                OmegaConf.update(config, key, old, merge=False)
-            setup = rebuild_setup(config, setup)
-            if key not in list_derived_settings(setup, manifest) and "algorithm" not in typed.keys:
-                notes.append(f"{key} stays {old!r} as in the run so far, though the files now say {new!r}")
+    restored = restore_values_(config, setup, manifest, is_exempt)
+    if restored:
+        setup = rebuild_setup(config, setup)
+    notes = []
+    for key, stored, composed in restored:
+        is_recorded = has_setting(manifest["config"], key) and key not in list_derived_settings(setup, manifest)
+        if is_recorded and "algorithm" not in typed.keys:
+            notes.append(f"{key} stays {stored!r} as in the run so far, though the files now say {composed!r}")
 
     # In another layout, derive the batch size and the rate that give the same steps.
     fitted, _ = apply_checks(setup, [fit_workers_to_layers])
     if derived := _keep_global_batch(fitted, record, typed):
         config.algorithm.update({key: value for key, (value, _) in derived.items()})
         setup = rebuild_setup(config, setup)
-    setup = split_as_saved(_use_first_weights(setup, record), record)
+    setup = _split_as_saved(_use_first_weights(setup, record), record)
     return setup, [*notes, *(note for _, note in derived.values())]
 
 
 def _has_used_slow_cores(setup: Setup, manifest: Mapping[str, Any]) -> bool:
-    """Return whether a run has had more workers than today's default, on a machine with slow cores."""
+    """Return whether a run has had more workers than the default, which leaves out this machine's slow cores."""
     is_default = isinstance(setup.hardware, RealMachine) and setup.hardware.num_workers is None
     return is_default and manifest["num_workers"] > setup.num_workers and bool(read_topology().spare_cpus)
 
 
-def _keep_gloo_(config: DictConfig, manifest: Mapping[str, Any], typed: Typed) -> bool:
-    """Keep a run on gloo if it has used it, like all runs before `hardware.transport`. Return whether `config` changed.
-
-    Shared memory would change its speed in mid-run, and the last bits of its sums.
-    """
-    has_used_gloo = manifest["config"]["hardware"].get("transport", "gloo") == "gloo"
-    keeps = has_used_gloo and config.hardware.get("transport") == "auto" and not typed.covers("hardware.transport")
-    if keeps:
-        config.hardware.transport = "gloo"
-    return keeps
-
-
-def _find_servers_place(manifest: Mapping[str, Any]) -> dict[str, int]:
-    """Return the setting that places a stored run's servers at a site or a leaf switch; {} if it has none."""
-    network = manifest["config"].get("hardware", {}).get("network") or {}
-    names = [name for name in ("server_site", "server_leaf") if network.get(name) is not None]
-    return {f"hardware.network.{name}": network[name] for name in names}
-
-
-def split_as_saved(setup: Setup, record: Record) -> Setup:
+def _split_as_saved(setup: Setup, record: Record) -> Setup:
     """Return the setup of a resumed run, with the model sharded as its last checkpoint requires."""
     start = CheckpointFolder(record.directory).latest()
     return replace(setup, problem=setup.problem.with_old_shards()) if start and start.format == 1 else setup
@@ -160,11 +129,8 @@ def _use_first_weights(setup: Setup, record: Record) -> Setup:
 
 
 def list_derived_settings(setup: Setup, manifest: Mapping[str, Any]) -> list[str]:
-    """Return the settings that a resume has derived or kept, and that therefore may differ from the command's."""
+    """Return the settings that a resume has derived, and that therefore may differ from the command's."""
     keys = ["algorithm.batch_size", "algorithm.learning_rate"] if manifest.get("was_resharded") else []
-    if manifest["config"].get("hardware", {}).get("transport") == "gloo":
-        keys.append("hardware.transport")
-    keys += _find_servers_place(manifest)
     return [key for key in keys if key not in Typed(setup, manifest).keys]
 
 
@@ -174,34 +140,6 @@ def has_setting(config: Any, key: str) -> bool:
         return True
     name, _, rest = key.partition(".")
     return bool(rest) and isinstance(config.get(name), dict) and has_setting(config[name], rest)
-
-
-def _find_untyped_changes(
-    stored: Any, config: DictConfig, key: str, component: Any, typed: Typed
-) -> Iterator[tuple[str, Any, Any]]:
-    """Yield (key, stored value, present value) of each setting under `key` that differs, though it was not typed."""
-    node = OmegaConf.select(config, key)
-    now = plain(OmegaConf.to_container(node, resolve=True) if OmegaConf.is_config(node) else node)
-    if not any(differences({"": stored}, {"": now})):
-        return
-    # A component is compared setting by setting if its class has stayed, or if the user has typed another algorithm.
-    if is_dataclass(component) and isinstance(stored, dict) and isinstance(now, dict):
-        names = setting_names(type(component))
-        has_only_fields = now.keys() - {"_target_"} <= names.keys()
-        is_same_class = not any(differences({"_target_": stored.get("_target_")}, {"_target_": now.get("_target_")}))
-        is_typed_algorithm = key == "algorithm" and "algorithm" in typed.keys
-        if has_only_fields and (is_same_class or is_typed_algorithm):
-            for name in stored:
-                if name in names:
-                    part = getattr(component, names[name])
-                    yield from _find_untyped_changes(stored[name], config, f"{key}.{name}", part, typed)
-            return
-    parent, _, name = key.rpartition(".")
-    written = str(OmegaConf.to_container(OmegaConf.select(config, parent) if parent else config).get(name))  # type: ignore[union-attr]
-    follows_machine = "${" in written and ("oc.env" in written or "hardware" in written)
-    is_unknown = any(is_hidden(leaf) for _, leaf in leaves(stored))  # the record hides the value
-    if not typed.covers(key) and not follows_machine and not is_unknown:
-        yield key, stored, now
 
 
 def _keep_global_batch(setup: Setup, record: Record, typed: Typed) -> dict[str, tuple[Any, str]]:
@@ -251,19 +189,3 @@ def _describe_scaling(setup: Setup, learning_rate: float) -> dict[str, Any]:
 
 def _find_scaling_factor(algorithm: Mapping[str, Any], num_workers: int) -> int:
     return num_workers if algorithm.get("linear_scaling") else 1
-
-
-def keep_earlier_values_(config: DictConfig, setup: Setup, record: Record) -> bool:
-    """Set fields that the stored run's version lacked to their old behaviour. Return whether any was set.
-
-    This is needed only if the problem's id differs, as when a BOS token now precedes each document.
-    """
-    manifest = record.manifest()
-    earlier = {field.name: field.metadata.get("earlier", MISSING) for field in fields(setup.problem)}
-    earlier = {key: value for key, value in earlier.items() if value is not MISSING}
-    lacking = {key: value for key, value in earlier.items() if key not in manifest["config"]["problem"]}
-    if not lacking or manifest["problem_id"] == identify_problem(setup):
-        return False
-    with open_dict(config):
-        config.problem.update(lacking)
-    return True

@@ -84,7 +84,7 @@ class CausalLM(NextToken):
     dataset_revision: str | None = optional(None)
     streaming: bool = optional(False)
     epoch_samples: Count | None = optional(None)
-    add_bos: bool = optional(True, earlier=False)
+    add_bos: bool = optional(True)
 
     def __post_init__(self) -> None:
         super().__post_init__()

@@ -4,13 +4,13 @@ import shutil
 
 import pytest
 from composed import config
+from harness.records.judging import judge_evaluations
 from omegaconf import OmegaConf
 from trained_runs import curve, files, write_baseline, write_trained
 
 import twinclock
 from harness.compare.reading.runs import read_runs
 from harness.records.migrations.manifests import upgrade
-from harness.records.judging import judge_evaluations
 from harness.records.record import Record
 from harness.target import KEYS, Target
 

@@ -15,8 +15,8 @@ from harness.compare.plots.captions import get_doubts
 from harness.compare.plots.catalogue import drawn
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs
-from harness.records.migrations.manifests import ADDED
 from harness.errors import UserError
+from harness.records.migrations.manifests import ADDED
 from harness.records.record import PROBES, Record
 from harness.settings.folders import CONF
 from harness.target import Target

@@ -8,54 +8,17 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from harness.crossing import DECIDING_GROWTH
-from harness.errors import UserError
-from harness.records.metrics import COMMON_KEYS, INTERVAL_KEYS, TIMING_KEYS, Row, Summary
-from harness.records.record import Record
-from harness.target import (
-    BASELINE_CLEARER,
-    BASELINE_NOISE,
-    DECIDED,
-    EARLIER_RULE,
-    KEYS,
-    NOISE,
-    Target,
-    drop_crossing,
-    in_order,
-)
+from harness.records.metrics import AT_TARGET, Row, Summary
+from harness.target import DECIDED, EARLIER_RULE, KEYS, NOISE, Target, drop_crossing, in_order
 
-# These keys of a summary depend on when its run reached the target.
-AT_TARGET = {"speedup/time_to_target", "stat/efficiency_ratio", "speedup/parallel_efficiency", "speedup/baseline_s"}
-AT_TARGET |= {"speedup/throughput", "speedup/throughput_over", "speedup/self", "speedup/self_over"}
-AT_TARGET |= {"speedup/cause", "speedup/command", "speedup/better_problem", "speedup/advice"}
-AT_TARGET |= {*COMMON_KEYS, *INTERVAL_KEYS, *TIMING_KEYS, BASELINE_NOISE, BASELINE_CLEARER}
+type ReadCurve = Callable[[], tuple[list[Row], list[Row]]]  # returns a run's rows and its probes
 
 _TIME = "target/time_s"
 _EPOCHS = "stat/epochs_to_target"
 
 
-def judge_crossing(record: Record, summary: Mapping[str, Any]) -> Mapping[str, Any]:
+def judge_crossing(summary: Summary, read_curve: ReadCurve) -> Summary:
     """Return a stored summary with the crossing that `harness/crossing.py` finds on the run's curve.
-
-    A run that ended too early for that rule, or whose curve is gone, keeps its recorded time with the mark
-    `target/earlier_rule`.
-    """
-    return _judge(summary, lambda: _read_curve(record))
-
-
-def judge_evaluations(evaluations: Sequence[Row], summary: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Do what `judge_crossing` does for a baseline whose regular evaluations and probes are stored in one list."""
-    rows = list(evaluations[:1])  # the row of the initial model has no rate yet
-    probes = []  # the additional evaluations that have located the target
-    for row in evaluations[1:]:
-        if "perf/samples_per_s" in row:  # only a regular evaluation records this rate
-            rows.append(row)
-        else:
-            probes.append(row)
-    return _judge(summary, lambda: (rows, probes))
-
-
-def _judge(summary: Mapping[str, Any], read_curve: Callable[[], tuple[list[Row], list[Row]]]) -> Mapping[str, Any]:
-    """Return a summary with the crossing that today's rule finds. `read_curve` returns the rows and the probes.
 
     If that rule decides none, the target counts as lost if the run has diverged, or if its old crossing was luck.
     Otherwise the old crossing stays, and is marked with `EARLIER_RULE`.
@@ -77,14 +40,6 @@ def _judge(summary: Mapping[str, Any], read_curve: Callable[[], tuple[list[Row],
         return lost_summary
     uncertainty = {key: judged[key] for key in ("target/uncertainty_frac", NOISE) if key in judged}
     return {**summary, **uncertainty, EARLIER_RULE: True}
-
-
-def _read_curve(record: Record) -> tuple[list[Row], list[Row]]:
-    """Return the history and the probes of a run; nothing if they are damaged, since a table needs neither."""
-    try:
-        return [row for row in record.rows() if "progress/sample" in row], record.probes()
-    except UserError:
-        return [], []
 
 
 def _has_missed(target: Target, evaluations: Sequence[Row], summary: Mapping[str, Any]) -> bool:
