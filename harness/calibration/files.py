@@ -185,7 +185,7 @@ def write_stored(path: Path, machine: str, stored: Stored) -> None:
 
 
 def read_stored(path: Path) -> Stored:
-    """Read a calibration with its comments. An old file lists no parts, and counts as having `parts.WITH_GLOO`."""
+    """Read a calibration with its comments. A file that lists no parts counts as having `parts.WITH_GLOO`."""
     groups = cast(dict[str, Any], OmegaConf.to_container(OmegaConf.load(path)))
     measured = groups.pop("measured", {})
     comments = dict(_read_comments(path))

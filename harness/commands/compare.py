@@ -183,7 +183,7 @@ def _assert_within(runs: Sequence[Run], fraction: str, table: str) -> int:
     except (OSError, ValueError) as error:
         raise UserError(f"--assert-within: {table} cannot be read ({error}): write it with --json") from error
     rows = records(with_stored_targets(runs, earlier_rows))
-    # Earlier releases ranked a problem without a target by its time per epoch. Add rows of that kind to compare with.
+    # Where the stored table is ranked by the time per epoch, add rows of that kind to compare with.
     ranked_by_epoch = {row.get("problem") for row in earlier_rows if row.get("ranked_by") == EPOCH}
     if ranked_by_epoch:
         rows += [row for row in records(runs, chooses_targets=False) if row["problem"] in ranked_by_epoch]

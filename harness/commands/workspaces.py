@@ -277,7 +277,7 @@ def _list_row_keys(job: Tracked, with_ratios: bool) -> set[str]:
             keys.update(key for key, value in values.items() if isinstance(value, int | float))
     baseline_id = job.run.summary.get(ID)
     if not baseline_id or baseline_id == job.run.id or LABEL not in job.run.manifest:
-        return keys  # earlier versions recorded no label, and sent no curves against the baseline
+        return keys  # such a run has sent no curves against the baseline
     if with_ratios:
         keys |= {speedup_curves.SPEEDUP, speedup_curves.EFFICIENCY, speedup_curves.VALUE}
     return keys
@@ -301,7 +301,7 @@ def _list_whole_groups(tracked: Sequence[Tracked], paths: Sequence[str]) -> list
 def _has_labelled_seeds(tracked: Sequence[Tracked]) -> bool:
     """Return whether several runs share a label on W&B, and each label marks just the seeds that the report averages.
 
-    Runs of earlier versions have no label. Runs of separate commands may differ in settings that the label leaves out.
+    Runs of separate commands may differ in settings that the label leaves out.
     """
     runs = [job.run for job in tracked if job.is_compared]
     if not all(LABEL in job.run.manifest for job in tracked):

@@ -143,7 +143,7 @@ def cached_shard(key: str, parts: Iterable[Part], most: int | None = None) -> Sh
 
     try:
         if not is_intact(path):
-            if has_seal(path):  # it is damaged; a file without a checksum is brand new, or from an earlier version
+            if has_seal(path):  # it is damaged; a file without a checksum may be brand new
                 path.unlink(missing_ok=True)
             most_bytes = None if most is None else most * dtype.itemsize
             complete_file(path, (partial(bytes_of, part) for part in parts), most_bytes)

@@ -102,7 +102,7 @@ class Problem(Component, ABC):
     _large_bytes: ClassVar[int] = LARGE_MODEL_BYTES  # the setting `weights.large_bytes`
     _run_device: ClassVar[str] = "cpu"  # a device of the run's workers that this process can use too
     _has_old_shards: ClassVar[bool] = False  # see `with_old_shards`
-    _pools_mixed_loss: ClassVar[bool] = False  # whether to evaluate as up to release 0.12 (records/mixed_loss.py)
+    _pools_mixed_loss: ClassVar[bool] = False  # whether to evaluate all samples as one batch (records/mixed_loss.py)
     has_test_target: ClassVar[bool] = False  # whether the run's target is a metric of the test set
     counting = "auto"  # "always" counts labels even if no inspected sample ignores any (docs/reference/models.md)
 

@@ -18,7 +18,7 @@ from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, get_dry_run_results
 from harness.state.random_streams import forked_generators
 
-MANIFEST_KEY = "quick_sample_sketch"  # release 0.14 wrote "sample_sketch", for other samples and for slow datasets too
+MANIFEST_KEY = "quick_sample_sketch"
 SKETCHED_SAMPLES = 16
 SKETCHED_VALUES = 2**16  # of a larger tensor, at most this many evenly spaced values are summed
 FLOAT_TOLERANCE = 1e-2  # as a fraction of the tensor's norm; it allows for the rounding of bfloat16
@@ -56,11 +56,17 @@ def describe_samples(problem: Problem) -> dict[str, Any]:
     return {MANIFEST_KEY: {"sums": sketch, "num_samples": problem.num_samples, "hash_seed": hash_seed}}
 
 
+def has_other_samples(problem: Problem, manifest: Mapping[str, Any]) -> bool:
+    """Return whether a run's manifest shows that the run had other samples than this process has."""
+    entry = manifest.get(MANIFEST_KEY)
+    return entry is not None and do_sketches_differ(entry["sums"], _sketch_samples(problem, entry["num_samples"]))
+
+
 def warn_about_callers_samples(problem: Problem, manifest: Mapping[str, Any]) -> str:
     """Return a warning if this process has other samples than a run had; "" if it has the same, or none."""
-    entry = manifest.get(MANIFEST_KEY)
-    if entry is None or not do_sketches_differ(entry["sums"], _sketch_samples(problem, entry["num_samples"])):
+    if not has_other_samples(problem, manifest):
         return ""
+    entry = manifest[MANIFEST_KEY]
     return (
         "your code makes other training samples in this process than it did in the run, so the model may not fit your "
         f"labels or your test set: start Python with the run's hash seed, {VARIABLE}={entry['hash_seed']}, or train "

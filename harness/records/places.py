@@ -52,7 +52,7 @@ class Places:
 
     @classmethod
     def of(cls, directory: Path, content: Mapping[str, Any]) -> Self:
-        """Read the paths from a record's content, or from Hydra's files for a run of an earlier version."""
+        """Read the paths from a record's content, or else from Hydra's files."""
         now = Path(os.path.abspath(directory))
         try:
             if KEY in content:

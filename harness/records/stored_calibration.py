@@ -29,6 +29,7 @@ from harness.environment.core_speeds import find_slow_cpus
 from harness.environment.limits import count_usable_cores, cpu_quota
 from harness.environment.system import allowed_cpus, processor
 from harness.errors import UserError, require
+from harness.records.migrations.calibrations import migrate_calibration_
 from harness.terminal.commands import typed
 
 VARIABLE = "TWINCLOCK_CALIBRATION"
@@ -38,7 +39,6 @@ SHARED: Final = "shared_memory"  # the transport whose network and protocol have
 REFERENCE = "${calibrated:"  # the prefix with which settings refer to the constants
 ASSUMED = "assumed until a command needs it"  # the comment of a placeholder
 LAYOUT = ("memory.sockets", "memory.cores_per_socket", "machine.cores")  # the keys of the fields of `Layout`
-_GROUPS = ("memory", "compute", "network", "protocol", "machine")
 
 
 def path() -> Path:
@@ -72,11 +72,7 @@ def is_usable() -> bool:
         content = _read(file, file.stat().st_mtime_ns)
     except UserError:
         return False
-    text = file.read_text()
-    is_current_format = "measured" in content or SHARED in content or ASSUMED in text
-    if is_current_format:  # such a file is complete if it has its last line, `measured.was_disturbed`
-        return OmegaConf.select(content, "measured.was_disturbed") in (True, False)
-    return text.endswith("\n") and all(content.get(group) for group in _GROUPS)  # earlier versions wrote only these
+    return OmegaConf.select(content, "measured.was_disturbed") in (True, False)  # this is the last line of the file
 
 
 def at(file: Path) -> AbstractContextManager[None]:
@@ -126,7 +122,7 @@ def _read_cores(allowed: frozenset[int]) -> Topology:
 def _name_file(allowed: frozenset[int]) -> str:
     cpus = min(len(allowed), cpu_quota() or math.inf)
     slow = find_slow_cpus(allowed)
-    details = f" {len(slow)} slow" if slow else ""  # so that older files, which timed slow cores too, do not match
+    details = f" {len(slow)} slow" if slow else ""  # a file that has timed slow cores too must not match
     nodes = {core.node: core.package for core in _read_cores(allowed).cores}  # the processor of each NUMA node
     if len(nodes) > 1:  # cores of one node cannot measure the times between sockets
         details += f" {len(nodes)} nodes {len(set(nodes.values()))} processors"
@@ -163,7 +159,7 @@ def value(name: str, default: Any = None) -> Any:
 
 def _choose_transport(setting: str, content: DictConfig) -> str:
     """Return the transport that a setting means. "auto" is shared memory if its times are known or can be measured."""
-    can_be_extended = "measured" in content and not is_fixed()  # a file of an earlier version lacks `measured`
+    can_be_extended = "parts" in (content.get("measured") or ()) and not is_fixed()  # else it was measured as a whole
     can_be_measured = can_be_extended and find_default_transport() == SHARED
     automatic = SHARED if SHARED in content or can_be_measured else "gloo"
     rule = "must be auto, shared_memory or gloo"
@@ -182,4 +178,5 @@ def _read(file: Path, changed_ns: int) -> DictConfig:
         node = None
     if not isinstance(node, DictConfig):
         raise UserError(f"{file} is not a calibration: run `{typed('calibrate')}` to make one")
+    migrate_calibration_(node, file.read_text(encoding="utf-8"))
     return node

@@ -76,10 +76,6 @@ class Defaults:
         """Let a setting count as the user's choice from now on, so that no rule replaces it."""
         self._chosen.add(key)
 
-    def is_also_chosen(self, key: str) -> bool:
-        """Return whether a setting is one of `also_chosen`, as the learning rate of a tuning is."""
-        return key in self._kept
-
     def has_usual_optimizer(self) -> bool:
         """Return whether the algorithm has the kind of optimizer that our file chooses, or takes none."""
         our_optimizer = written(self._usual_algorithm, "optimizer._target_")

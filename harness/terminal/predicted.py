@@ -105,13 +105,7 @@ def known_error(summary: dict[str, Any]) -> str:
 
 
 def error_range(summary: Mapping[str, Any]) -> str:
-    """Return the range of the known prediction error. Summaries of earlier versions have only its maximum.
-
-    >>> error_range({"predicted/step_error_frac_max": 0.2})
-    'up to 20% too fast or too slow'
-    """
-    if "predicted/step_error_frac_low" not in summary:
-        return f"up to {summary['predicted/step_error_frac_max']:.0%} too fast or too slow"
+    """Return the range of the known prediction error."""
     errors = [summary["predicted/step_error_frac_low"], summary["predicted/step_error_frac_high"]]
     low, high = (f"{abs(error):.0%} too {'fast' if error < 0 else 'slow'}" for error in errors)
     return f"from {low} to {high}"

@@ -57,7 +57,7 @@ def _format_age(age_s: float) -> str:
 
 
 def _format_ratio(summary: dict[str, Any], key: str) -> str:
-    """Return a ratio with as many digits as its interval supports. Runs of earlier versions have no interval."""
+    """Return a ratio with as many digits as its interval supports. One without an interval counts as exact."""
     is_exact = summary.get(f"{key}_high", 0.0) <= (1 + EXACT_MARGIN) * summary[key]
     return written(summary[key]) if is_exact else format_estimate(summary[key])
 

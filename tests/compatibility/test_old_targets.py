@@ -1,21 +1,33 @@
 """The `_target_` paths and manifests that earlier releases have stored still load.
 
 `old_versions/conf_*.json` hold the YAML files that each version added or changed. `interrupted_run` has a checkpoint.
+`targets.txt` has every `_target_` of ours that conf/ or a stored run has had up to release 0.20.
 """
 
 import json
+import pkgutil
+import re
 import shutil
+import sys
+from copy import deepcopy
 from pathlib import Path
+from types import ModuleType
 
 import composed
 import pytest
+import torch
 from commands import CALIBRATION, command
 from hydra import compose, initialize_config_dir
 
+from algorithms.parts.optimizers.built_in import Momentum
+from harness.api.objects import loaded
 from harness.compare.reading.settings import settings
-from harness.records.canonical import normalize_manifest
+from harness.records.migrations.manifests import migrate_manifest_
+from harness.records.migrations.names import RENAMED, find_current_name
+from harness.records.record import Record
 from harness.runner.identity import describe_run
 from harness.settings.build import build
+from harness.settings.composing import composed as compose_with
 
 OLD = Path(__file__).with_name("old_versions")
 GROUPS = ("algorithm/", "hardware/", "problem/", "data/", "tracking/")
@@ -86,10 +98,53 @@ def test_a_run_with_old_targets_resumes_and_pairs_with_new_runs(tmp_path):
     assert loss == pytest.approx(2.1817299869411033, rel=1e-9)  # float64, which other processors round differently
 
 
-def test_an_upgraded_manifest_has_the_added_settings_and_its_old_ids():
-    text = (OLD / "interrupted_run/manifest.json").read_text()
-    stored = json.loads(text)
-    upgraded = normalize_manifest(stored)
-    assert stored == json.loads(text) == upgraded | {"config": stored["config"]}
-    assert normalize_manifest(upgraded) == upgraded
-    assert "loader" not in stored["config"] and settings(upgraded, "hardware")["loader.seed_by"] == "position"
+def test_a_migrated_manifest_has_the_added_settings_and_its_old_ids():
+    stored = json.loads((OLD / "interrupted_run/manifest.json").read_text())
+    migrated = Record(OLD / "interrupted_run").manifest()
+    assert all(migrated[key] == stored[key] for key in stored.keys() - {"config", "versions"})
+    assert "loader" not in stored["config"] and settings(migrated, "hardware")["loader.seed_by"] == "position"
+    again = deepcopy(migrated)
+    migrate_manifest_(again, OLD)
+    assert again == migrated
+
+
+def test_every_target_that_a_release_has_stored_loads():
+    targets = set((OLD / "targets.txt").read_text().split())
+    for file in OLD.with_name("releases").glob("*.jsonl"):
+        targets.update(re.findall(r'"_target_":"((?:algorithms|hardware|harness)\.[\w.]+)"', file.read_text()))
+    assert len(targets) > 200
+    for target in targets:
+        assert callable(pkgutil.resolve_name(find_current_name(target))), target
+    assert not RENAMED.keys() & set(RENAMED.values())
+
+
+def test_a_device_file_of_the_first_release_loads(tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    text = json.loads((OLD / "conf_1.json").read_text())["hardware/compute/fixed.yaml"]
+    assert "hardware.simulated.compute.Fixed" in text
+    (tmp_path / "hardware/compute").mkdir(parents=True)
+    (tmp_path / "hardware/compute/mine.yaml").write_text(text)
+    config = compose_with(["hardware=sim_ethernet", "hardware/compute=mine"], tmp_path)
+    assert type(build(config.hardware, "hardware").compute).__name__ == "Fixed"
+
+
+def test_a_pickle_with_an_old_name_loads(tmp_path, monkeypatch):
+    optimizer = build(
+        composed.config("algorithm=all_reduce", "algorithm/optimizer=momentum").algorithm.optimizer, "part"
+    )
+    with monkeypatch.context() as earlier:
+        for name in ("algorithms.common", "algorithms.common.optimizers"):
+            earlier.setitem(sys.modules, name, ModuleType(name))
+        sys.modules["algorithms.common.optimizers"].Momentum = Momentum
+        earlier.setattr(Momentum, "__module__", "algorithms.common.optimizers")
+        torch.save(optimizer, tmp_path / "old.pt")
+    assert b"algorithms.common.optimizers" in (tmp_path / "old.pt").read_bytes()
+    assert loaded(str(tmp_path / "old.pt")) == optimizer
+
+
+def test_a_users_module_keeps_a_name_that_one_of_ours_once_had(tmp_path):
+    target = "algorithms.common.optimizers.Adam"
+    assert find_current_name(target, [str(tmp_path)]) != target
+    (tmp_path / "algorithms/common").mkdir(parents=True)
+    (tmp_path / "algorithms/common/optimizers.py").write_text("class Adam: ...")
+    assert find_current_name(target, [str(tmp_path)]) == target

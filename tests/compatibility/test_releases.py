@@ -1,7 +1,7 @@
 """Runs of every release share rows and twins with equal runs of all other releases, and only with those.
 
 tests/support/release_runs.py has stored the runs in `releases/`. If a test fails after you have moved a class, add it
-to harness/deprecated/moved.py. If you have added a setting, declare it `optional`, with the value of its YAML file.
+to harness/records/migrations/names.py. If you have added a setting, declare it `optional`.
 """
 
 import json

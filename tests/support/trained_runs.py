@@ -8,7 +8,7 @@ from harness.records.baselines import Reference
 from harness.records.metrics import rates
 from harness.records.record import Record
 from harness.records.speedup import Speedup
-from harness.records.time_scale import find_median_factor, get_factor
+from harness.records.time_scale import TIMING_FACTOR, find_median_factor
 from harness.target import Target
 
 SAMPLES = 1000  # of an epoch
@@ -39,7 +39,7 @@ def write_trained(folder, algorithm, rows, baseline=None, target=None, config=No
     if baseline is not None:
         run = Reference([], summary).apply_timings([find_median_factor(summary)])
         recorded = Record(baseline).summary()
-        factor = get_factor(summary, recorded["run/id"]) or 1.0
+        factor = summary.get(TIMING_FACTOR, 1.0)
         summary |= Speedup(run, Reference([], recorded).apply_timings([factor])).summarize()
     record.finish(summary, summary["run/status"])
     return folder

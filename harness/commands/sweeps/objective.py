@@ -76,9 +76,7 @@ def read_objective(summary: Summary, key: str) -> float:
     Raises:
         UserError: if the summary has no such number; the message names similar ones.
     """
-    did_not_hold_target = key in NEEDS_TARGET and summary.get("target/lost")  # earlier versions still recorded a time
-    is_void_after_blow_up = BLEW_UP in summary and not key.startswith(("train/", "eval/"))  # losses remain valid
-    if did_not_hold_target or is_void_after_blow_up:
+    if BLEW_UP in summary and not key.startswith(("train/", "eval/")):  # only the losses of such a run remain valid
         return get_worst_objective()
     value = summary.get(key)
     if isinstance(value, Real) and math.isfinite(value):

@@ -13,11 +13,11 @@ from typing import Any
 from harness.commands.slurm.calls import JobLost
 from harness.commands.tune import lines, pool
 from harness.commands.tune.answer import Contest, Entry
-from harness.commands.tune.cases import Case, Row, rows_of
+from harness.commands.tune.cases import Case, Row, list_default_problems, rows_of
 from harness.commands.tune.changed_files import check_files
 from harness.commands.tune.cluster import Cluster
 from harness.commands.tune.ending import print_ending
-from harness.commands.tune.folder import began_with, begin
+from harness.commands.tune.folder import begin, read_beginning
 from harness.commands.tune.forecast import Forecast
 from harness.commands.tune.journal import Journal
 from harness.commands.tune.recipe_option import USUAL_FOLDER
@@ -79,8 +79,11 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
             temporary = TemporaryDirectory(prefix="twinclock-", dir=Path.cwd() if cluster else None)
             hidden.append(f"runs_dir={stack.enter_context(temporary)}")
         # Make the rows, on a compute node if they depend on its hardware.
-        is_for_recipe = given.recipe and (folder is None or began_with(folder, "--recipe"))
-        make_rows = partial(_make_rows, settings, keys, given.config_dir, hidden, is_for_recipe)
+        beginning = read_beginning(folder) if folder else {}
+        is_for_recipe = given.recipe and (folder is None or "--recipe" in beginning["arguments"])
+        problems = beginning.get("default_problems")
+        list_rows = partial(rows_of, keys=keys, config_dir=given.config_dir, hidden=hidden, default_problems=problems)
+        make_rows = partial(_make_rows, settings, list_rows, is_for_recipe)
         on_node = cluster.choose_caller([*settings, *hidden], given.config_dir) if cluster else None
         if on_node:
             rows, refused, was_scheduled = on_node(lambda: _drop_data(*make_rows()))
@@ -93,7 +96,7 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
         cluster_notes = cluster.list_notes(rows) if cluster else []
         for note in [*refused, *cluster_notes]:
             console.say(f"note: {note}")
-        folder = folder or begin(Path(rows[0].setup.settings.runs_dir), arguments)
+        folder = folder or begin(Path(rows[0].setup.settings.runs_dir), arguments, list_default_problems(rows))
         stack.enter_context(lock_folder(folder, "tuning"))
         stack.enter_context(share_steps(folder))
         try:
@@ -130,19 +133,19 @@ def _list_tuned_keys(flags: Sequence[str]) -> list[str]:
 
 
 def _make_rows(
-    settings: Sequence[str], keys: Sequence[str], config_dir: Path | None, hidden: Sequence[str], is_for_recipe: bool
+    settings: Sequence[str], list_rows: Callable[[Sequence[str]], tuple[list[Row], list[str]]], is_for_recipe: bool
 ) -> tuple[list[Row], list[str], bool]:
     """Return the rows, the notes on what was left out, and whether --recipe has replaced a learning rate schedule."""
 
     def make_rows(overrides: Sequence[str]) -> list[Row]:
-        return rows_of(overrides, keys, config_dir, hidden)[0]
+        return list_rows(overrides)[0]
 
     if is_for_recipe:  # any other tuning keeps its rows
         settings = add_recipe_settings(settings, make_rows)
-    rows, refused = rows_of(settings, keys, config_dir, hidden)
+    rows, refused = list_rows(settings)
     scheduled = list_scheduled_rows(rows) if is_for_recipe else []
     if scheduled:
-        rows, refused = rows_of(replace_schedule(settings, scheduled[0], make_rows), keys, config_dir, hidden)
+        rows, refused = list_rows(replace_schedule(settings, scheduled[0], make_rows))
     return rows, refused, bool(scheduled)
 
 
@@ -167,10 +170,13 @@ def _run_study(
 ) -> list[Answered]:
     """Run all trials of a tuning, add the speedups to the records, and store each tuned baseline for later runs."""
     forecast = Forecast()
+    journal = Journal(folder)
     slurm_overrides = select_slurm_overrides(options.settings)
 
     def search(rows: Sequence[Row]) -> Search[list[Answered]]:
-        winners = yield from study(rows, options.seeds, folder / "runs", progress.say, forecast)
+        winners = yield from study(
+            rows, options.seeds, folder / "runs", progress.say, forecast, journal.find_first_rate
+        )
         contests = [Contest(group, slurm_overrides) for group in grouped(winners, lambda winner: winner.row.contest)]
         fits = yield from together([scalings(contest) for contest in contests])
         return list(zip(contests, fits, strict=True))
@@ -192,9 +198,8 @@ def _run_study(
         if cluster:
             most_gpus = int(on_gpu or keeps_devices()), None  # in the same order; None takes the launcher's GPUs
             pools = [partial(cluster.run_trials, folder / "jobs", most) for most in most_gpus]
-        journal = Journal(folder)
         run = partial(_run_trials, journal=journal, pools=pools, forecast=forecast, show_progress=show_progress)
-        rows = driven(take_targets(rows, progress.say), run)
+        rows = driven(take_targets(rows, progress.say, journal.find_first_rate), run)
         answers = driven(search(rows), partial(_answer_trials, journal=journal, repeats=Repeats(rows), run=run))
         show_progress()  # a resumed tuning may have run no trial
     for contest, _ in answers:

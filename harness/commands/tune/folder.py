@@ -1,13 +1,15 @@
 """Makes the folder of a tuning, and finds it and its arguments again for `resume=`."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
+from typing import Any
 
 from harness.errors import UserError, require, unwritable
 from harness.records import mixed_loss
 from harness.records.canonical import to_json
+from harness.records.migrations.tunings import migrate_tuning_
 from harness.records.places import places_entry
 from harness.settings.folders import folders
 
@@ -15,8 +17,11 @@ ARGUMENTS = "arguments.json"
 MAY_CHANGE = ("runs_dir=", "hydra/", "hydra.")  # the overrides that may be added to `resume=`
 
 
-def begin(runs_dir: Path, arguments: Sequence[str]) -> Path:
+def begin(runs_dir: Path, arguments: Sequence[str], default_problems: Mapping[str, str]) -> Path:
     """Make the folder of a new tuning. Save its arguments, and the paths by which it finds a project that has moved.
+
+    Args:
+        default_problems: the problems of the algorithms for which neither the user nor a preset has chosen one.
 
     Raises:
         UserError: if the folder cannot be written.
@@ -25,7 +30,8 @@ def begin(runs_dir: Path, arguments: Sequence[str]) -> Path:
     try:
         folder.mkdir(parents=True)
         possible_paths = (argument.partition("=")[2] for argument in arguments)
-        content = {"arguments": list(arguments), mixed_loss.KEY: mixed_loss.AVERAGED}  # see `read_mixed_loss`
+        content: dict[str, Any] = {"arguments": list(arguments), mixed_loss.KEY: mixed_loss.AVERAGED}
+        content["default_problems"] = dict(default_problems)
         _built_in, *users_config_folders = folders(arguments)
         content |= places_entry(folder, users_config_folders, possible_paths)
         (folder / ARGUMENTS).write_text(to_json(content, indent=2) + "\n", encoding="utf-8")
@@ -34,14 +40,11 @@ def begin(runs_dir: Path, arguments: Sequence[str]) -> Path:
     return folder
 
 
-def began_with(folder: Path, flag: str) -> bool:
-    """Return whether the command that began the tuning in a folder had a flag."""
-    return flag in json.loads((folder / ARGUMENTS).read_text(encoding="utf-8"))["arguments"]
-
-
-def read_mixed_loss(folder: Path) -> str | None:
-    """Return whether a tuning evaluates a loss that mixes means and sums "averaged" over batches, or "pooled"."""
-    return json.loads((folder / ARGUMENTS).read_text(encoding="utf-8")).get(mixed_loss.KEY, mixed_loss.POOLED)
+def read_beginning(folder: Path) -> dict[str, Any]:
+    """Return what `begin` has saved of the tuning in a folder, in today's form."""
+    content: dict[str, Any] = json.loads((folder / ARGUMENTS).read_text(encoding="utf-8"))
+    migrate_tuning_(content)
+    return content
 
 
 def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:

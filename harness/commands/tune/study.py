@@ -11,15 +11,17 @@ other seeds. That happens at most twice.
 import math
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import count, groupby
 from pathlib import Path
 
 from harness.commands.tune.cases import Row, baselines_of
 from harness.commands.tune.executing import as_overrides
 from harness.commands.tune.forecast import Forecast
+from harness.commands.tune.journal import FindFirstRate
 from harness.runner.baselines.tuned import RESERVE
 from harness.tuning.learning_rate import point_of, rate_at
-from harness.tuning.settings import Tuned, tuned
+from harness.tuning.settings import Question, Tuned, tuned
 from harness.tuning.trials import RATE, Result, Search, Settings, Trial, together
 
 RETREATS = 2  # the most times that a winner's learning rate is lowered because a fresh seed has missed the target
@@ -43,7 +45,12 @@ class Winner:
 
 
 def study(
-    rows: Sequence[Row], seeds: int, folder: Path, say: Callable[[str], None], forecast: Forecast | None = None
+    rows: Sequence[Row],
+    seeds: int,
+    folder: Path,
+    say: Callable[[str], None],
+    forecast: Forecast,
+    find_first_rate: FindFirstRate,
 ) -> Search[list[Winner]]:
     """Search for the winner of each row, and for the best baseline of each problem and clock.
 
@@ -57,7 +64,6 @@ def study(
     chains += [[row] for row in baselines_of(rows)]
     numbers = count(1)
     total = sum(map(len, chains))
-    forecast = forecast or Forecast()
     forecast.plan(chains, final_runs=seeds * (len(rows) + len({row.contest for row in rows})))
 
     def report(row: Row, best: Tuned) -> None:
@@ -65,7 +71,7 @@ def study(
         settings = " ".join(as_overrides(best.settings)) if best.time_s < math.inf else "no trial has won"
         say(f"tuned {next(numbers)} of {total}: {row}, {settings}")
 
-    searches = [_tune_in_turn(chain, report) for chain in chains]
+    searches = [_tune_in_turn(chain, report, find_first_rate) for chain in chains]
     tuned_chains = yield from together(searches)  # a `Search` yields lists of trials, and is sent their results
     tuned_rows = [pair for chain in tuned_chains for pair in chain]
     # Only the fastest baseline of each contest runs with fresh seeds.
@@ -82,14 +88,21 @@ def grouped[Item](items: Iterable[Item], key: Callable[[Item], tuple]) -> list[l
     return [list(group) for _, group in groupby(sorted(items, key=key), key)]
 
 
-def _tune_in_turn(rows: Sequence[Row], report: Callable[[Row, Tuned], None]) -> Search[list[tuple[Row, Tuned]]]:
+def _tune_in_turn(
+    rows: Sequence[Row], report: Callable[[Row, Tuned], None], find_first_rate: FindFirstRate
+) -> Search[list[tuple[Row, Tuned]]]:
     """Tune rows one after the other; each search starts at the best learning rate of the row with fewer workers."""
     tuned_rows: list[tuple[Row, Tuned]] = []
     for row in rows:
-        best = yield from tuned(row.question, tuned_rows[-1][1] if tuned_rows else None)
+        rate = find_first_rate(row.question.rate, partial(_tune_from, row.question))
+        best = yield from tuned(replace(row.question, rate=rate), tuned_rows[-1][1] if tuned_rows else None)
         tuned_rows.append((row, best))
         report(row, best)
     return tuned_rows
+
+
+def _tune_from(question: Question, rate: float) -> Search[Tuned]:
+    return tuned(replace(question, rate=rate))
 
 
 def _run_fresh_seeds(row: Row, best: Tuned, num_seeds: int, folder: Path, say: Callable[[str], None]) -> Search[Winner]:

@@ -6,8 +6,10 @@ The target follows from trials, which the journal stores like all others. So a r
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 
 from harness.commands.tune.cases import Row, baselines_of
+from harness.commands.tune.journal import FindFirstRate
 from harness.runner.baselines.taken_target import count_budget_epochs, set_target
 from harness.runner.baselines.trials import MOST_EPOCHS, stop_at_target
 from harness.runner.baselines.tuned import ROOM
@@ -17,7 +19,7 @@ from harness.tuning.level import Learning, find_best_learning
 from harness.tuning.trials import Search, together
 
 
-def take_targets(rows: Sequence[Row], say: Callable[[str], None]) -> Search[list[Row]]:
+def take_targets(rows: Sequence[Row], say: Callable[[str], None], find_first_rate: FindFirstRate) -> Search[list[Row]]:
     """Search for the targets that rows lack, and return all rows with a target.
 
     The rows of one problem and metric share a target on both clocks. If they have several baselines, as for several
@@ -30,7 +32,8 @@ def take_targets(rows: Sequence[Row], say: Callable[[str], None]) -> Search[list
     searches = []
     for row in baselines:
         epochs = count_budget_epochs(row.setup)
-        searches.append(find_best_learning(row.cheap, row.setup.settings.target, row.question.rate, epochs))
+        search_from = partial(find_best_learning, row.cheap, row.setup.settings.target, epochs=epochs)
+        searches.append(search_from(find_first_rate(row.question.rate, search_from)))
     learnings = yield from together(searches)
 
     easiest: dict[tuple[str, str, bool], Learning] = {}

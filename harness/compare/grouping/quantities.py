@@ -74,7 +74,7 @@ def global_batch(run: Run) -> int | None:
 
 
 def _infer_global_batch(run: Run) -> int | None:
-    """Return the global batch from a run's counters. Searches record none, and nor did release 0.14 or earlier."""
+    """Return the global batch from a run's counters. Some runs record none, such as searches."""
     samples = run.summary.get("progress/sample")
     updates = run.summary.get("progress/update")
     if not samples or not updates:
@@ -90,7 +90,7 @@ def _infer_global_batch(run: Run) -> int | None:
 
 def step_samples(summary: Summary) -> float | None:
     """Return the number of samples that all workers together process in the time of a step; None if unknown."""
-    if "predicted/step_samples" in summary:  # earlier versions did not record this key
+    if "predicted/step_samples" in summary:
         return summary["predicted/step_samples"]
     samples = summary.get("progress/sample")
     updates = summary.get("progress/update")

@@ -74,7 +74,7 @@ def time_and_bytes(table: Table) -> go.Figure | None:
 def sent_bytes(cell: Cell) -> float:
     """Return the mean bytes that a cell sends until the target; 0 if it sends nothing or misses the target.
 
-    Earlier releases recorded only the bytes of the whole run, which are then spread evenly over its epochs.
+    If a summary has only the bytes of the whole run, these are spread evenly over its epochs.
     """
     sizes = []
     for run in cell.runs:

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from harness.compare.reading.run import Run
 from harness.terminal.caveats import AUTOGRAD
 
-SKIPS = "run/skips_autograd"  # a run lacks this key if it had no choice, or if an earlier release has recorded it
+SKIPS = "run/skips_autograd"  # a run lacks this key if it had no choice
 
 
 def add_caveat_on_autograd(runs: Sequence[Run]) -> list[Run]:

@@ -129,7 +129,7 @@ def _add_caveat_on_machines(runs: Sequence[Run]) -> list[Run]:
 
 def against(run: Run, baseline: Run | None) -> Run:
     """Return a run with its speedups against a baseline; unchanged if the baseline is None or not comparable."""
-    if run.has_blown_up:  # earlier versions recorded speedups for such a run
+    if run.has_blown_up:
         without_speedups = {key: number for key, number in run.summary.items() if not is_speedup(key)}
         return run.changed(summary=without_speedups | {BLEW_UP: True})
     if baseline is None or not _is_comparable(run, baseline):

@@ -33,12 +33,13 @@ def list_sequential_runs(runs: Sequence[Run]) -> list[Run]:
 def _list_competing_baselines(run: Run) -> list[Run | None]:
     """Return a run's original baseline, its present one, both or neither. A missing original one is listed as None."""
     original = [] if is_named(run) else [run.own_baseline]  # a named baseline has to pass the check of its machine
-    # The user may have named a baseline of another machine, and a sweep of an earlier release may have chosen one.
+    # A baseline of another machine does not compete.
     if run.baseline is None or run.baseline in original or not _has_same_machine(run.baseline, run):
         return original
-    is_replaced_by_old_sweep = BEST_FACTOR in run.summary and COMMAND_ID not in run.summary
-    if is_replaced_by_old_sweep and not run.is_retargeted:
-        return [run.baseline]  # a sweep of release 0.13 keeps the baseline that it chose, and so its recorded speedups
+    # Without a command, the timings of the two baselines cannot be told apart. So the choice of the run's sweep stands.
+    is_settled_by_sweep = BEST_FACTOR in run.summary and COMMAND_ID not in run.summary
+    if is_settled_by_sweep and not run.is_retargeted:
+        return [run.baseline]
     return [*original, run.baseline]
 
 

@@ -1,7 +1,7 @@
 """Tells which command has timed a run or a baseline, and whether the machine's speed has changed between commands.
 
 A run counts with its own time, or with the median of its repetitions. One stored baseline has a timing from each
-command that has used it. A run of release 0.13 or earlier has only its first time, and a factor that gives its speedup.
+command that has used it.
 """
 
 from collections.abc import Sequence

@@ -173,7 +173,7 @@ def _add_code_stamps(
             continue
         is_method = entry in any_method_code or (bool(method_code) and not problem_code)
         stamps = by_setting[ALGORITHM_CODE if is_method else PROBLEM_CODE]
-        # Earlier releases kept only `UNKNOWN` for a file that was edited during the run. That is a version of its own.
+        # A file that was edited during the run counts with its first stamp. Without one, it is a version of its own.
         stamp = recorded[entry].removeprefix(UNKNOWN) or UNKNOWN
         stamps.setdefault(_File("code", "", PurePosixPath(entry).name), set()).add(stamp)
 
@@ -188,7 +188,7 @@ def _add_data_stamps(by_setting: dict[str, Stamps], run: Run, recorded: Mapping[
         if setting := get_setting(entry):
             stamps = by_setting[_VERSION_OF_INPUTS.get(setting.partition(".")[0], PROBLEM_DATA)]
             first_stamp = stamp.removeprefix(UNKNOWN)
-            stamps[_File("tree", host, path)] = {first_stamp}  # earlier releases have recorded an input as a tree
+            stamps[_File("tree", host, path)] = {first_stamp}  # another run may have recorded this path as a tree
             typed_path = _read_value(run, setting) or path
             stamps.setdefault(_File("content", setting, typed_path), set()).add(get_content(first_stamp))
             continue

@@ -153,14 +153,14 @@ def read(run: Run) -> Timeline:
     """
     path = run.directory / FILE
     if not path.exists():
-        reason = "failed real runs and runs of early versions have none"
+        reason = "a real run that has failed has none, for example"
         raise UserError(f"{run.directory} has no timeline ({reason}): choose another run, or run it again")
     try:
         events = json.loads(gzip.decompress(path.read_bytes()))["traceEvents"]
         timeline = Timeline(run, events)
         complete = timeline.steps.complete
     except (OSError, EOFError, ValueError, KeyError, TypeError) as error:
-        reason = "an earlier version wrote it, or it is damaged"
+        reason = "it is damaged, or lacks the marks of the steps"
         raise UserError(f"{path} cannot be compared ({reason}): run it again") from error
     if complete < 1:
         raise UserError(f"{path} has fewer than two steps, at which it could be aligned: raise budget.epochs")

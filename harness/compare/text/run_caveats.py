@@ -35,7 +35,7 @@ def describe_run_caveats(lines: Sequence[Line]) -> Iterator[Doubt]:
     design = Design([line.cell for line in lines])
     runs = [run for line in lines for run in line.cell.runs]
     for group in groups.values():
-        first, caveat = max(group, key=lambda pair: FAIR in pair[1].fix)  # an earlier release's job may lack a command
+        first, caveat = max(group, key=lambda pair: FAIR in pair[1].fix)  # prefer a job that offers a command
         affected = {id(line): line for line, _ in group}  # each line once, even if it has the caveat several times
         rows = _name_rows(list(affected.values()), lines, design)
         is_of_table = caveat.kind in ("speed_change", "machines")  # these concern the whole table, so name no rows

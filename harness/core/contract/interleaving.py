@@ -124,12 +124,12 @@ def read(path: Path) -> list[Interleaving]:
     """Read the decisions of all ranks from a file.
 
     Raises:
-        UserError: if the file is missing, damaged, or was written by an older version.
+        UserError: if the file is missing or damaged, or lacks a kind of decision.
     """
     try:
         ranks = json.loads(path.read_text(encoding="utf-8"))
         if any(set(decisions) != set(_KINDS) for decisions in ranks):
-            raise UserError(f"replay={path.parent}: its {path.name} was written by an older version: run it again")
+            raise UserError(f"replay={path.parent}: its {path.name} lacks some kinds of decisions: run it again")
         return [Interleaving(*(_decode_decisions(kind, decisions[kind]) for kind in _KINDS)) for decisions in ranks]
     except (OSError, ValueError, TypeError) as error:
         if isinstance(error, UserError):  # the error above is a ValueError too

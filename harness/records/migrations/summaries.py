@@ -64,6 +64,14 @@ def _classify_warning(summary: Summary, read_curve: ReadCurve) -> Summary:
     return summary | {CAVEATS: [{"kind": kind, "sentence": sentence, "fix": offer.removeprefix("; ") + command}]}
 
 
+def _add_range_of_errors(summary: Summary, read_curve: ReadCurve) -> Summary:
+    """Give the known error of a prediction both its ends, if only its maximum is stored."""
+    largest = summary.get("predicted/step_error_frac_max")
+    if largest is None or "predicted/step_error_frac_low" in summary:
+        return summary
+    return summary | {"predicted/step_error_frac_low": -largest, "predicted/step_error_frac_high": largest}
+
+
 def _drop_proposed_targets(summary: Summary, read_curve: ReadCurve) -> Summary:
     """Drop the targets that were proposed in place of a noisy one, since they hold only for the recorded crossing."""
     proposals = ("target/clearer_value", "speedup/baseline_clearer_value")
@@ -78,4 +86,5 @@ STEPS: tuple[tuple[Release, Callable[[Summary, ReadCurve], Summary]], ...] = (
     ((0, 6), _mark_blow_up),
     ((0, 13), _classify_warning),
     ((0, 17), _drop_proposed_targets),
+    ((0, 5), _add_range_of_errors),
 )

@@ -106,7 +106,8 @@ def build_components(config: DictConfig, problem: Problem | None = None) -> Setu
     plain_keys = ("seed", "baseline", "replay", "runs_dir", "evaluate_on", "evaluate_replicas")
     run_settings = {key: config[key] for key in plain_keys}
     for key, section_class in SECTIONS.items():
-        run_settings[key] = instantiate(section_class, _resolve_group(config, key), key)
+        if key in config:  # the run that a measured step is compared with has no section `measured`
+            run_settings[key] = instantiate(section_class, _resolve_group(config, key), key)
     if run_settings["faults"].availability is not None:
         availability = _build_availability(config.faults.availability)
         run_settings["faults"] = replace(run_settings["faults"], availability=availability)

@@ -119,12 +119,9 @@ def _needs_batch_rate(defaults: Defaults, setup: Setup, recipe: Recipe | None) -
 def _keeps_sample_rate(defaults: Defaults) -> bool:
     """Return whether a run without a recipe trains at `problem.learning_rate`, whatever its batch size is.
 
-    It does if that is the only rate that the user has typed. So do the sweeps of releases up to 0.16. A tuning starts
-    its search there, since a resume finds the finished trials only by repeating that search.
+    It does if that is the only rate that the user has typed.
     """
-    if defaults.is_typed("problem.learning_rate") and not defaults.is_typed("problem.minibatch_learning_rate"):
-        return True
-    return defaults.is_also_chosen(RATE)
+    return defaults.is_typed("problem.learning_rate") and not defaults.is_typed("problem.minibatch_learning_rate")
 
 
 def _has_unsuited_number(defaults: Defaults, setup: Setup, has_recipes_optimizer: bool) -> bool:

@@ -13,6 +13,7 @@ from typing import Any
 
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError, require
+from harness.problems.sample_sketch import has_other_samples
 from harness.records.canonical import digest
 from harness.records.changed_files import ChangedFile
 from harness.records.manifest import RunInfo
@@ -23,6 +24,7 @@ from harness.runner.setup import Setup
 from harness.settings.defaults import RESUMING
 
 CHANGED = "changed"  # the tag of a run whose settings changed at a resume
+_SAVED_OBJECT = f"**/objects/*-{'[0-9a-f]' * 16}.pt"  # the pattern of the files that harness/api/objects.py writes
 
 
 def prepare_resume(
@@ -97,10 +99,18 @@ def _describe_edit(files: Sequence[ChangedFile], when: str) -> str:
 
 
 def _select_edited_files(resume: Resume, changed_files: Sequence[ChangedFile]) -> list[ChangedFile]:
-    """Return the edited files that the remaining steps read."""
+    """Return the edited files that the remaining steps read.
+
+    An object of a script that was saved again counts as code, since the checkpoint has the model's values. It is edited
+    data only if the training samples differ.
+    """
     unread = set(READ_ONCE) if resume.start else set(READ_ONCE) - {"weights.load"}  # a new start loads weights again
     unread.update(key for key, _, _ in resume.changes)  # such a setting names another file now
-    return [file for file in changed_files if file.is_edited and file.setting not in unread]
+    edited = [file for file in changed_files if file.is_edited and file.setting not in unread]
+    data_files = [file for file in edited if not file.path.full_match(_SAVED_OBJECT)]
+    if data_files != edited and resume.start and not has_other_samples(resume.setup.problem, resume.manifest):
+        return data_files
+    return edited
 
 
 def _describe_changes(resume: Resume) -> list[str]:

@@ -40,8 +40,8 @@ def evaluate_set(problem: Supervised, model: nn.Module, name: str, metrics: Mapp
     parts = list(samples.split(batch_size))
     if len(parts[-1]) < problem.traits.min_batch_size:  # join a last batch that is too small to the one before it
         parts[-2:] = [torch.cat(parts[-2:])]
-    # A *mixed* loss has both a mean and a sum over samples, and is averaged over batches. A resumed run of release 0.12
-    # or earlier must go on pooling all samples as if they were one batch, which is how any other loss is treated.
+    # A *mixed* loss has both a mean and a sum over samples, and is averaged over batches. A resumed run that has pooled
+    # all samples as if they were one batch goes on doing so, which is how any other loss is treated.
     terms = replace(problem.loss_terms, is_mixed=False) if problem._pools_mixed_loss else problem.loss_terms
     with problem._use_eval_mode():
         return measure(compute, parts, terms, metrics, batches.field)

@@ -54,3 +54,23 @@ def test_a_run_resumes_once_its_object_is_saved_again(tmp_path, request):
     torch.save(loss, path, pickle_module=cloudpickle)
     resumed = twinclock.run(f"resume={folder}", "budget.epochs=3").model
     torch.testing.assert_close(resumed.state_dict(), whole.state_dict(), rtol=0, atol=0)
+
+
+@pytest.mark.slow(all_cases=True)
+@pytest.mark.parametrize(
+    ("name", "shift", "keeps_speedup"), [("model", 0, True), ("dataset", 0, True), ("dataset", 1, False)]
+)
+def test_a_run_keeps_its_speedup_if_an_object_is_saved_again_with_the_same_samples(
+    tmp_path, request, name, shift, keeps_speedup
+):
+    request.addfinalizer(forking.stop)
+    values = torch.randn(64, 3, generator=torch.Generator().manual_seed(0))
+    labels = (values[:, 0] > 0).long()
+    settings = *SMALL[:3], "tracking=files", "checkpoint.every_epochs=1", "checkpoint.keep=1", f"runs_dir={tmp_path}"
+    objects = {"model": nn.Linear(3, 2), "dataset": TensorDataset(values, labels)}
+    folder = twinclock.run(*settings, "budget.epochs=2", "problem.minibatch_size=4", **objects).folder
+    (path,) = tmp_path.glob(f"objects/{name}-*.pt")
+    again = {"model": nn.Linear(3, 2), "dataset": TensorDataset(values + shift, labels)}
+    torch.save(again[name], path, pickle_module=cloudpickle)
+    summary = twinclock.run(f"resume={folder}", "budget.epochs=3").summary
+    assert ("speedup/throughput" in summary) == keeps_speedup

@@ -9,12 +9,10 @@ from composed import checked, setup
 from safetensors.torch import load_file
 
 from algorithms.parts.federation.clients import ClientTrainer
-from harness.commands.sweeps.resume import begin
 from harness.errors import UserError
 from harness.records.record import Record
 from harness.runner.program.making import make_program
 from harness.runner.users import record_users
-from harness.settings.defaults import SWEEP_FILE, USERS_MARK
 
 NUMBERS = ["1", "2", "4", "10", "11", "30"]
 WORDS = ["ann", "Bo Li", "cy", "shop #4", "007", "#7"]
@@ -118,23 +116,6 @@ def test_ranks_are_said_to_be_no_users_and_their_users_are_recorded(tmp_path):
     ranks = json.loads((tmp_path / "users.json").read_text())["ranks"]
     for rank, part in enumerate(make_program(run).parts(3)):
         assert set(ranks[str(rank)]) == set(run.problem.user_of_sample[part].tolist())
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("names_users", [False, True], ids=["earlier", "present"])
-def test_all_jobs_of_a_sweep_read_a_trace_as_when_it_began(names_users, tmp_path):
-    run = [*ROUNDS, *write_table(tmp_path, NUMBERS), *write_trace(tmp_path, [1 if names_users else 0, 2])]
-    run += ["budget.rounds=1", "baseline=none", "tracking=files", f"runs_dir={tmp_path}"]
-    sweep = tmp_path / "sweep"
-    begin(sweep, ["-m", *run, "seed=0"], continues=False)
-    if not names_users:
-        saved = json.loads((sweep / SWEEP_FILE).read_text())
-        del saved[USERS_MARK]
-        (sweep / SWEEP_FILE).write_text(json.dumps(saved))
-    done = command("-m", f"resume={sweep}", *run, "seed=0,1", "hydra.sweeper.n_jobs=1")
-    assert done.returncode == 0, done.stderr
-    traces = [Record(job).manifest()["config"]["algorithm"]["availability"] for job in sweep.glob("[01]-*")]
-    assert [trace["names_users"] for trace in traces] == [names_users] * 2
 
 
 @pytest.mark.slow

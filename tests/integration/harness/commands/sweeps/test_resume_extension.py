@@ -16,7 +16,7 @@ from harness.commands.run.hydra_main import for_hydra
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.changed_files import explain_changed_files
 from harness.commands.sweeps.journal import Ended
-from harness.commands.sweeps.saved import FITS, list_params
+from harness.commands.sweeps.saved import list_params
 from harness.commands.sweeps.sweep import sweep
 from harness.data_files.stamps import file_stamp, tree_stamp
 from harness.errors import UserError
@@ -209,7 +209,7 @@ def test_a_sweep_that_numbered_every_combination_can_be_extended():
     swept = ["algorithm=all_reduce,local_sgd", "algorithm.period=2,4"]
     with pytest.raises(KeyboardInterrupt):
         train(*swept, is_interrupted=True)
-    forget("jobs", FITS)
+    forget("jobs", "format")
     assert train("resume=last", base=[]) == ["2-local_sgd-period_2-s0", "3-local_sgd-period_4-s0"]
     new = train(*swept, "seed=0,1", "resume=last")
     assert [folder.partition("-")[0] for folder in new] == ["0", "4", "5", "6"]

@@ -14,7 +14,7 @@ from pages import page
 
 from harness.commands.run import hydra_main
 from harness.commands.run.resume import continued
-from harness.commands.sweeps import journal, resume, saved
+from harness.commands.sweeps import journal, resume
 from harness.commands.sweeps.fitting import fit_settings
 from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.log import redirect_output
@@ -153,10 +153,10 @@ def test_a_sweep_of_an_earlier_version_keeps_the_numbers_of_its_jobs(tmp_path):
     swept = ["algorithm=all_reduce,local_sgd", "algorithm.period=2,4", "budget.steps=2", f"runs_dir={tmp_path}"]
     resume.begin(tmp_path / "sweeps/old", ["-m", *SIMULATED, *swept], continues=False)
     file = tmp_path / "sweeps/old" / resume.FILE
-    file.write_text(file.read_text().replace(saved.FITS, "unknown"))
+    file.write_text(file.read_text().replace('"format"', '"unknown"'))
     command("-m", "resume=last", runs_dir=tmp_path)
-    statuses = [each.status for each in journal.read(sweep(tmp_path)).values()]
-    assert statuses == ["refused", "refused", "finished", "finished"]
+    statuses = {number: ended.status for number, ended in journal.read(sweep(tmp_path)).items()}
+    assert statuses == {0: "finished", 1: "refused", 2: "finished", 3: "finished"}
 
 
 @pytest.mark.slow

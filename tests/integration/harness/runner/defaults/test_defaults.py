@@ -1,15 +1,12 @@
 """Defaults that give way to the chosen options, and values of users that do not."""
 
-import json
 from operator import attrgetter
 
 import pytest
-from commands import command
 from hydra.core.hydra_config import HydraConfig
 from omegaconf import OmegaConf
 
 from algorithms.all_reduce import AllReduce
-from harness.commands.sweeps.resume import begin
 from harness.commands.tune.cases import rows_of
 from harness.compare.reading.settings import settings
 from harness.errors import UserError
@@ -21,7 +18,7 @@ from harness.runner.check import check_setup
 from harness.runner.identity import describe_run
 from harness.runner.run import run_config
 from harness.settings.composing import composed
-from harness.settings.defaults import SWEEP_FILE, SWEEP_MARK, Defaults
+from harness.settings.defaults import Defaults
 from harness.settings.folders import CONF
 from harness.settings.invocation import Invocation, restored
 from harness.settings.options import plain, with_parts
@@ -269,21 +266,6 @@ def test_a_run_is_recognised_whose_default_no_longer_gives_way(tmp_path, monkeyp
         first = run_in(tmp_path / "run", *chosen)
     assert first["config"]["algorithm"]["batch_size"] == 32
     assert run_in(tmp_path / "run", *chosen) == first
-
-
-@pytest.mark.parametrize(("is_earlier", "rate"), [(False, 4e-3), (True, 0.15)])
-def test_the_remaining_jobs_of_a_sweep_have_the_defaults_that_it_began_with(is_earlier, rate, tmp_path):
-    chosen = ["algorithm=all_reduce", ADAMW, DIGITS, SIMULATED, "budget.steps=1", "baseline=none", "tracking=files"]
-    chosen += ["hardware.num_workers=2", "budget.observations=1"]
-    begin(tmp_path / "sweep", ["-m", *chosen, f"runs_dir={tmp_path}"], continues=False)
-    if is_earlier:
-        saved = json.loads((tmp_path / "sweep" / SWEEP_FILE).read_text())
-        del saved[SWEEP_MARK]
-        (tmp_path / "sweep" / SWEEP_FILE).write_text(json.dumps(saved))
-    done = command("-m", f"resume={tmp_path / 'sweep'}")
-    assert done.returncode == 0, done.stderr
-    (job,) = tmp_path.glob("sweep/0-*")
-    assert Record(job).manifest()["config"]["algorithm"]["learning_rate"] == rate
 
 
 def test_hints_name_only_options_and_settings_that_exist():

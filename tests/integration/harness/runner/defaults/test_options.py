@@ -1,15 +1,9 @@
 """A preset's test file belongs to its own training file."""
 
 import gzip
-import json
 
 import pytest
-from commands import command
 from composed import unchecked
-
-from harness.commands.sweeps.resume import begin
-from harness.records.record import Record
-from harness.settings.defaults import SAVED_NAMES_MARK, SWEEP_FILE
 
 ROWS = "+1 1:1\n-1 2:1\n" * 10
 SAVED = ["a9a.txt", "a9a.txt.gz", "A9A.TXT", "a9a.libsvm", "a9a.train", "a9a_train.svm", "a9a (1).txt", "a9a.1"]
@@ -65,22 +59,3 @@ def test_a_saved_file_without_its_test_file_holds_rows_out(tmp_path, monkeypatch
         unchecked("problem=a9a", "algorithm=sgd", "hardware=sim_numa2", "problem.path=a9a.txt").problem.num_samples
         == 18
     )
-
-
-@pytest.mark.slow(all_cases=True)
-@pytest.mark.parametrize(("is_earlier", "test_path"), [(True, None), (False, "a9a.t")])
-def test_the_remaining_jobs_of_an_earlier_sweep_keep_their_test_set(is_earlier, test_path, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    for name in ("a9a.txt", "a9a.t"):
-        (tmp_path / name).write_text(ROWS)
-    chosen = ["problem=a9a", "problem.path=a9a.txt", "algorithm=sgd", "hardware=sim_ethernet", "budget.epochs=1"]
-    sweep = tmp_path / "sweep"
-    begin(sweep, ["-m", *chosen, "baseline=none", "tracking=files", f"runs_dir={tmp_path}"], continues=False)
-    if is_earlier:
-        saved = json.loads((sweep / SWEEP_FILE).read_text())
-        del saved[SAVED_NAMES_MARK]
-        (sweep / SWEEP_FILE).write_text(json.dumps(saved))
-    done = command("-m", f"resume={sweep}", cwd=tmp_path)
-    assert done.returncode == 0, done.stderr
-    (job,) = sweep.glob("0-*")
-    assert Record(job).manifest()["config"]["problem"]["test_path"] == test_path

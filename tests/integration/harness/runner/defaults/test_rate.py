@@ -1,16 +1,10 @@
 """A problem's rate for an optimizer holds for every algorithm with that optimizer."""
 
-import json
-
 import pytest
 import torch
-from commands import command
 from composed import CONF, unchecked
 
-from harness.commands.sweeps.resume import begin
 from harness.commands.tune.cases import rows_of
-from harness.records.record import Record
-from harness.settings.defaults import BATCH_RATE_MARK, OWN_DATA_MARK, SWEEP_FILE
 from harness.settings.options import plain
 
 SIMULATED = ["hardware=sim_ethernet", "hardware.num_workers=4"]
@@ -39,21 +33,6 @@ def list_numbers():
 
 def find_rate(*overrides):
     return unchecked(*SIMULATED, *overrides).algorithm.learning_rate
-
-
-def find_rate_of_resumed_job(chosen, lacking_mark, runs_dir):
-    """Return the rate of the job of a sweep that has begun without a mark, or with all marks if that is None."""
-    short = ["budget.steps=1", "budget.observations=1", "baseline=none", "tracking=files", f"runs_dir={runs_dir}"]
-    sweep = runs_dir / "sweep"
-    begin(sweep, ["-m", *chosen, *short], continues=False)
-    if lacking_mark:
-        saved = json.loads((sweep / SWEEP_FILE).read_text())
-        del saved[lacking_mark]
-        (sweep / SWEEP_FILE).write_text(json.dumps(saved))
-    done = command("-m", f"resume={sweep}")
-    assert done.returncode == 0, done.stderr
-    (job,) = sweep.glob("0-*")
-    return Record(job).manifest()["config"]["algorithm"]["learning_rate"]
 
 
 @pytest.mark.parametrize(("algorithm", "number"), list_numbers().items())
@@ -89,13 +68,6 @@ def test_a_typed_rate_stays():
     assert find_rate("algorithm=diloco", *FINE_TUNING, "algorithm.learning_rate=4e-3") == 4e-3
 
 
-@pytest.mark.slow(all_cases=True)
-@pytest.mark.parametrize(("is_earlier", "rate"), [(True, 4e-3), (False, 1e-4)])
-def test_the_remaining_jobs_of_an_earlier_sweep_keep_the_algorithms_number(is_earlier, rate, tmp_path):
-    chosen = ["algorithm=diloco", "problem=digits_mlp", "problem.minibatch_learning_rate=1e-4", *SIMULATED]
-    assert find_rate_of_resumed_job(chosen, OWN_DATA_MARK if is_earlier else None, tmp_path) == rate
-
-
 @pytest.mark.parametrize("algorithm", ["hogwild", "sgd"])
 @pytest.mark.parametrize(("batch_size", "rate"), [(1, 0.03), (8, 0.2)])
 def test_without_a_recipe_only_single_samples_get_the_rate_of_single_samples(algorithm, batch_size, rate):
@@ -109,14 +81,6 @@ def test_batches_keep_the_only_rate_that_the_user_has_typed():
     assert run.algorithm.learning_rate == 0.03
 
 
-def test_a_tuning_begins_its_search_where_those_of_earlier_releases_began():
+def test_a_tuning_begins_its_search_at_the_rate_for_batches():
     (row,), _ = rows_of([*USERS_RATES, "algorithm=hogwild", "algorithm.batch_size=8", "target.loss=0.5"], [], None)
-    assert row.setup.algorithm.learning_rate == 0.03
-
-
-@pytest.mark.slow(all_cases=True)
-@pytest.mark.parametrize(("is_earlier", "rate"), [(True, 0.03), (False, 0.2)])
-def test_the_remaining_jobs_of_an_earlier_sweep_keep_the_rate_of_single_samples(is_earlier, rate, tmp_path):
-    chosen = ["algorithm=hogwild", "algorithm.batch_size=8", "hardware=sim_numa2", "hardware.num_workers=1"]
-    chosen += ["problem=least_squares", "problem.learning_rate=0.03", "problem.minibatch_learning_rate=0.2"]
-    assert find_rate_of_resumed_job(chosen, BATCH_RATE_MARK if is_earlier else None, tmp_path) == rate
+    assert row.setup.algorithm.learning_rate == 0.2

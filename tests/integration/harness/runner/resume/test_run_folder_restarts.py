@@ -239,7 +239,7 @@ def test_code_inside_the_resumed_folder_runs_only_on_request(saved, file, flags,
 
 
 def test_a_tuning_continues_with_the_options_of_its_moved_project(project, monkeypatch):
-    name = tuning_folder.begin(Path("runs"), ["--config-dir", "study", "problem=mine"])
+    name = tuning_folder.begin(Path("runs"), ["--config-dir", "study", "problem=mine"], {})
     moved = project.rename(project.with_name("moved"))
     monkeypatch.chdir(project.parent)
     found = tuning_folder.continued([f"resume=moved/{name}"])

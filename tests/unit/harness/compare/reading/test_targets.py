@@ -16,7 +16,6 @@ from harness.compare.plots.catalogue import drawn
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs
 from harness.errors import UserError
-from harness.records.migrations.manifests import ADDED
 from harness.records.record import PROBES, Record
 from harness.settings.folders import CONF
 from harness.target import Target
@@ -105,11 +104,13 @@ def test_a_rough_baseline_crossing_marks_the_speedup_as_rough(tmp_path):
 
 def test_settings_that_old_runs_lack_count_as_their_defaults(tmp_path):
     usual = yaml.safe_load((CONF / "config.yaml").read_text())
-    assert all(usual[group].get(key, value) == value for group in ADDED for key, value in ADDED[group].items())
     write_run(tmp_path / "old")
     for kind in ("real", "simulated"):
         record = Record(write_run(tmp_path / kind, kind))
         config = record.manifest()["config"]
-        record.amend({"config": config | {group: config[group] | ADDED[group] for group in ADDED}})
+        sections = {
+            group: usual[group] | {key: config[group][key]} for group, key in (("budget", "epochs"), ("target", "loss"))
+        }
+        record.amend({"config": config | sections})
     ((row,),) = (table.rows for table in tables(read_runs([tmp_path])[0]))
     assert row.name == "hogwild" and [len(line.cell.runs) for line in row.lines] == [2, 1]

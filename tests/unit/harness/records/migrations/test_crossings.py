@@ -1,22 +1,24 @@
 """A comparison judges the runs of earlier releases by today's rule for the target."""
 
+import json
 import shutil
 
 import pytest
-from composed import config
-from harness.records.judging import judge_evaluations
-from omegaconf import OmegaConf
 from trained_runs import curve, files, write_baseline, write_trained
 
 import twinclock
 from harness.compare.reading.runs import read_runs
-from harness.records.migrations.manifests import upgrade
+from harness.records.baselines import read_baselines
 from harness.records.record import Record
 from harness.target import KEYS, Target
 
 
 def add_dip(rows, epoch):
     return [row | {"train/loss": 0.49} if row["progress/epoch"] == pytest.approx(epoch) else row for row in rows]
+
+
+def read_stored(folder):
+    return json.loads((folder / "summary.json").read_text())
 
 
 def store_first_dip(folder, **changes):
@@ -45,16 +47,17 @@ def test_an_old_run_and_a_new_one_with_the_same_curve_get_the_same_time_and_spee
         shutil.rmtree(baseline)
     before = files(tmp_path)
     table = twinclock.compare(tmp_path / "runs").to_dataframe()
-    assert Record(old).summary()["target/time_s"] < 1
+    assert read_stored(old)["target/time_s"] < 1
     assert [*table["simulated_time_s"]] == pytest.approx([2, 2])
     assert [*table["simulated_time_to_target_speedup"]] == pytest.approx([2, 2])
     assert "earlier rule" not in repr(twinclock.compare(tmp_path / "runs")) and files(tmp_path) == before
 
 
 def test_an_old_baseline_is_judged_too(tmp_path):
-    baseline = store_first_dip(write_baseline(tmp_path, "sgd", add_dip(curve(4), 2)))
+    baseline = write_baseline(tmp_path, "sgd", add_dip(curve(4), 2))
     run = write_trained(tmp_path / "run", "ddp", curve(4, epoch_s=0.5), baseline)
-    assert Record(run).summary()["speedup/time_to_target"] < 1
+    store_first_dip(baseline)
+    assert read_stored(baseline)["target/time_s"] < 2
     assert twinclock.compare(run).to_dataframe()["simulated_time_to_target_speedup"][0] == pytest.approx(2)
 
 
@@ -62,7 +65,7 @@ def test_an_old_baseline_is_judged_too(tmp_path):
 def test_an_old_run_that_ended_too_early_keeps_its_time_with_a_mark(tmp_path, rows):
     folder = store_first_dip(write_trained(tmp_path / "run", "ddp", rows))
     ((run,), _) = read_runs([folder])
-    assert run.summary["target/time_s"] == Record(folder).summary()["target/time_s"]
+    assert run.summary["target/time_s"] == read_stored(folder)["target/time_s"]
     assert run.summary["target/earlier_rule"] and "earlier rule" in repr(twinclock.compare(folder))
 
 
@@ -82,25 +85,7 @@ def test_an_old_run_that_was_refuted_for_its_noise_reaches_its_target(tmp_path):
 
 def test_a_runs_own_copy_of_an_old_baseline_is_judged_too(tmp_path):
     record = Record(store_first_dip(write_baseline(tmp_path, "sgd", add_dip(curve(4), 2))))
-    assert record.summary()["target/time_s"] < 2
-    assert judge_evaluations(record.rows(), record.summary())["target/time_s"] == pytest.approx(4)
-
-
-@pytest.mark.parametrize(
-    ("hardware", "setting", "places"), [("sim_wan", "server_site", [2, 1]), ("sim_fat_tree", "server_leaf", [0, None])]
-)
-def test_an_old_runs_server_has_the_place_after_its_workers(hardware, setting, places):
-    settings = OmegaConf.to_container(config("algorithm=federated", f"hardware={hardware}"))
-    del settings["hardware"]["network"][setting]
-    for num_workers, place in zip((2, 64), places, strict=True):
-        stored = {"config": settings, "kind": "simulated", "num_workers": num_workers}
-        upgraded = upgrade(stored | {"versions": {"twinclock": "0.7.0"}})
-        assert upgraded["config"]["hardware"]["network"].get(setting) == place
-
-
-@pytest.mark.parametrize(("num_samples", "stated"), [(10**7, None), (10**8, False)])
-def test_an_old_run_on_a_long_text_keeps_its_own_negatives(num_samples, stated):
-    settings = OmegaConf.to_container(config("problem=word2vec"))
-    del settings["problem"]["pool_negatives"]
-    stored = {"config": settings, "kind": "real", "num_workers": 2, "num_samples": num_samples}
-    assert upgrade(stored | {"versions": {"twinclock": "0.7.0"}})["config"]["problem"].get("pool_negatives") is stated
+    entry = {"rows": record.rows(), "summary": read_stored(record.directory)}
+    (tmp_path / "baselines.json").write_text(json.dumps({"baseline": entry, "alone": None}))
+    baseline = read_baselines(tmp_path / "baselines.json")["runs"]["baseline"]
+    assert entry["summary"]["target/time_s"] < 2 and baseline.summary["target/time_s"] == pytest.approx(4)
