@@ -8,18 +8,15 @@ import re
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 from hydra import compose, initialize_config_dir
-from hydra._internal.config_loader_impl import ConfigLoaderImpl
-from omegaconf import DictConfig, OmegaConf
+from omegaconf import DictConfig
 
-from harness.environment.patching import patch
 from harness.errors import require
-from harness.records.migrations.configurations import add_sections_, rename_targets_
 from harness.settings import arguments, hydra_cache, hydra_parser, nesting, omegaconf_speed, precedence, resolvers
 from harness.settings.folders import CONF
 from harness.settings.invocation import make_current
+from harness.settings.migrating import migrate_compositions
 from harness.settings.registrations import import_registrations_on_demand
 
 
@@ -88,20 +85,6 @@ _NEEDS_QUOTES = re.compile(rf"(?<=[=,]){_VALUE_TEXT}{_UNUSUAL_CHARACTER}{_VALUE_
 HYDRA_FUNCTIONS = "choice|range|interval|glob|shuffle|sort|tag|int|float|str|bool|json_str|extend_list"
 
 
-_load_configuration = ConfigLoaderImpl.load_configuration  # Hydra's original
-
-
-def _load_migrated(loader: ConfigLoaderImpl, config_name: str | None, *arguments: Any, **options: Any) -> DictConfig:
-    """Compose a configuration as Hydra does, and bring it into today's form."""
-    config = _load_configuration(loader, config_name, *arguments, **options)
-    rename_targets_(config, [source.path for source in loader.get_sources() if source.scheme() == "file"])
-    has_our_callback = str(OmegaConf.select(config, "hydra.callbacks.report._target_")).startswith("harness.")
-    if has_our_callback and ("resume" in config or OmegaConf.select(config, "hydra.sweeper.resume")):
-        add_sections_(config, CONF / "config.yaml")
-    return config
-
-
-patch(ConfigLoaderImpl, "load_configuration", _load_migrated)
 hydra_parser.allow_lazy_help()
 resolvers.register()
 precedence.prefer_users_options()
@@ -110,3 +93,4 @@ hydra_cache.cache_compositions()
 omegaconf_speed.speed_up()
 nesting.limit_nesting()
 import_registrations_on_demand()
+migrate_compositions()

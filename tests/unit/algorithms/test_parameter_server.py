@@ -105,7 +105,7 @@ def test_replay_needs_an_existing_run(tmp_path):
 
 def test_replay_refuses_a_file_of_an_older_version(tmp_path):
     (tmp_path / "interleaving.json").write_text('[{"claims": [0], "sources": [], "turns": []}]')
-    with pytest.raises(UserError, match=r"older version.*run it again"):
+    with pytest.raises(UserError, match=r"lacks some kinds.*run it again"):
         read(tmp_path / "interleaving.json")
 
 

@@ -120,9 +120,9 @@ def test_a_job_that_was_made_longer_by_itself_is_no_sibling():
     typed = [*RUN, *DIGITS, "checkpoint.every_epochs=1", "checkpoint.keep=1"]
     store_sweep(*typed)
     (job,) = Path("old").glob("0-*")
-    assert command(f"resume={job}", "budget.steps=4", "budget.min_delta=0.1", cwd=Path.cwd()).returncode == 0
+    assert command(f"resume={job}", "budget.steps=4", "budget.patience=9", cwd=Path.cwd()).returncode == 0
     sweep(*typed, "seed=0,1", "resume=old")
-    assert read_config(1)["budget"]["min_delta"] == 0
+    assert read_config(1)["budget"]["patience"] is None
 
 
 @pytest.mark.slow

@@ -126,6 +126,19 @@ def test_the_jobs_of_a_sweep_share_one_target_although_a_metric_appends_to_a_fil
     assert len(list(folder.glob("out/target-*.json"))) == 1  # so the seeds need not begin with the same budget
 
 
+@pytest.mark.slow
+def test_a_damaged_file_of_a_sweeps_target_is_named_and_can_be_deleted(folder):
+    jobs = "-m", *RUN, "hydra.sweep.dir=out", "hydra.sweeper.n_jobs=1"
+    run(folder, *jobs)
+    (file,) = folder.glob("out/target-*.json")
+    file.write_text("")
+    done = command(*jobs, "seed=0,1", "resume=out", cwd=folder)
+    assert done.returncode == 1 and file.name in done.stdout.replace("\n", "") and "Traceback" not in done.stderr
+    file.unlink()
+    run(folder, *jobs, "seed=0,1", "resume=out")
+    assert {read_summary(path.parent)["target/value"] for path in folder.glob("out/*/summary.json")} == {LEVEL}
+
+
 def test_a_tuning_averages_its_seeds_although_their_data_follow_the_seed(folder):
     settings = "algorithm=all_reduce", "hardware.num_workers=2", DATA_OF_SEED, "target.loss=5"
     printed, (entry,) = tune(folder, *STUDY, *settings, "--seeds=3")

@@ -13,6 +13,7 @@ from harness.commands.sweeps import journal
 from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.saved import SavedJob, save_sweep
 from harness.records.latest import find_latest_run
+from harness.records.manifest import RunInfo, manifest
 from harness.records.record import Record
 from harness.runner.resume import lock
 from harness.runner.resume.lock import lock_folder
@@ -23,7 +24,9 @@ NO_PID = 2**22 + 1  # above the largest pid of Linux
 
 def write_unfinished_run(folder, rows=(ROW,)):
     record = Record(folder)
-    record.start({"id": "a", "name": "run", "kind": "real", "clock": "wall", "config": {"budget": {"epochs": 10.0}}})
+    record.start(
+        manifest(RunInfo("a", "run", "real", "wall", 1, 0, "p", "q", None, [], {"budget": {"epochs": 10.0}}), [])
+    )
     record.rewrite(rows)
     return record
 

@@ -1,5 +1,6 @@
 """A table has measured times, each speedup has its command's baseline, and it says which rows it cannot believe."""
 
+import json
 import math
 import re
 import shutil
@@ -163,7 +164,7 @@ def test_a_repeated_job_gets_the_measured_time_of_the_best_baseline(tmp_path, mo
     stored = {"speedup/timing_factor": 0.5, "speedup/baseline_s": 0.5, "time/median_timing_s": 0.1}
     if is_of_release_0_14:
         stored = {"speedup/timing_factor": 2.0, "speedup/baseline_s": 2.0}
-    record.finish(record.summary() | stored, "finished")
+    record.finish(json.loads((repeated / "summary.json").read_text()) | stored, "finished")
     assert read_runs([repeated])[0][0].summary["speedup/baseline_s"] == pytest.approx(0.5)
     assert list_speedups(read_table(repeated)) == pytest.approx([5])
 

@@ -20,6 +20,7 @@ from harness.records.record import PROBES, Record
 from harness.settings.folders import CONF
 from harness.target import Target
 
+FIRST_SETTINGS = {"budget": "epochs", "target": "loss"}
 ACCURATE = Target(0.5, "eval/accuracy", 0.9)
 
 
@@ -108,9 +109,8 @@ def test_settings_that_old_runs_lack_count_as_their_defaults(tmp_path):
     for kind in ("real", "simulated"):
         record = Record(write_run(tmp_path / kind, kind))
         config = record.manifest()["config"]
-        sections = {
-            group: usual[group] | {key: config[group][key]} for group, key in (("budget", "epochs"), ("target", "loss"))
-        }
+        sections = {group: usual[group] | {key: config[group][key]} for group, key in FIRST_SETTINGS.items()}
+        del sections["budget"]["observations"]  # the first release had it, but `write_run` leaves it out
         record.amend({"config": config | sections})
     ((row,),) = (table.rows for table in tables(read_runs([tmp_path])[0]))
     assert row.name == "hogwild" and [len(line.cell.runs) for line in row.lines] == [2, 1]
