@@ -2,7 +2,7 @@
 
 A stamp is "times|digest#content", and the last two parts may be missing. `has_changed` compares any two stamps.
 
-    times     the sizes and time stamps of the files, which all releases have recorded
+    times     the sizes and time stamps of the files
     digest    two hashes: of the names, the sizes and the small files' content, and of the other files' time stamps
     content   a hash of input data, which the command has not written itself, so that a difference proves an edit
 """

@@ -24,6 +24,7 @@ from harness.environment.hidden import scrubbed
 from harness.records.canonical import to_json
 from harness.records.metrics import Row, Summary, retarget
 from harness.records.migrations.baselines import Recovery, StoredRun, migrate_baselines_
+from harness.records.migrations.formats import NewerFormat
 from harness.records.record import KEPT_BASELINES, Record
 from harness.records.time_scale import BEST_FACTOR, OWN_ID, RECORD_AGE, TIMING_FACTOR, scale_rows, scale_times
 from harness.target import LOSS, Target, in_order
@@ -157,14 +158,17 @@ def _read_file(path: Path) -> tuple[dict[str, Any], dict[str, Reference]]:
         return content | {"runs": {role: _decode(entry) for role, entry in content["runs"].items()}}, migrated
     except FileNotFoundError:
         return {}, {}
+    except NewerFormat as error:
+        _warn_once(str(error))
+        return {}, {}
     except OSError, ArithmeticError, AttributeError, LookupError, TypeError, ValueError:
-        _report_damage(path.absolute())
+        _warn_once(f"{path} cannot be read, so its baselines are left out: restore it from a copy, or repeat its run")
         return {}, {}
 
 
 @cache  # a comparison asks for a file several times
-def _report_damage(path: Path) -> None:
-    logger.warning("%s cannot be read, so its baselines are left out: restore it from a copy, or repeat its run", path)
+def _warn_once(sentence: str) -> None:
+    logger.warning("%s", sentence)
 
 
 def write_baselines(path: Path, content: Mapping[str, Any]) -> None:

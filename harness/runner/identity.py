@@ -55,7 +55,7 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
         tags=[choices["algorithm"], choices["hardware"], choices["problem"], *timed],
         config=recorded,
         varied=varied,
-        suited=list(setup.suited),
+        suited=[key for key in setup.suited if key not in setup.inherited],
         defaults=describe_defaults(setup, recorded),
         num_hosts=num_hosts,
     )

@@ -47,6 +47,7 @@ class Setup:
         timed_as: the large model whose step times, bytes and memory are charged; None to charge the run's own problem.
         from_environment: the settings that read environment variables.
         suited: the settings whose defaults were replaced to suit the chosen options, each with a note, or with "".
+        inherited: the settings that were defaults in conf/ for a finished job of the sweep, whose values they have.
         has_default_workers: whether nobody has chosen the number of workers, so that a split model may take fewer.
         scaling: what the user's measurements have changed in `hardware`, and the steps that a twin has timed.
         baseline_settings: the settings of SGD that the baseline takes from the problem, since the user has left the
@@ -75,6 +76,7 @@ class Setup:
     baseline_settings: Mapping[str, Any] = field(default_factory=dict, compare=False, repr=False, kw_only=True)
     budget_recipe: Recipe | None = field(default=None, compare=False, repr=False, kw_only=True)
     stable_fraction: float = field(default=1.0, compare=False, repr=False, kw_only=True)
+    inherited: Sequence[str] = field(default=(), compare=False, repr=False, kw_only=True)
     divided_totals: Mapping[str, int] = field(default_factory=dict, compare=False, repr=False, kw_only=True)
     taken_from: Learning | None = field(default=None, compare=False, repr=False, kw_only=True)
 

@@ -72,6 +72,13 @@ class Defaults:
         part = key.removesuffix("._target_")
         return any(part in file.groups or overlaps(key, file.values) for file in self._merged_files if not file.is_ours)
 
+    def has_users_value(self, key: str) -> bool:
+        """Return whether a file outside conf/ gives a setting a value itself, and not by an interpolation."""
+        values: dict[str, Any] = {}
+        for file in self._merged_files:  # a later file overrides the earlier ones
+            values |= {name: value for name, value in file.values.items() if overlaps(key, [name])}
+        return self.is_in_users_file(key) and not any("${" in str(value) for value in values.values())
+
     def count_as_chosen_(self, key: str) -> None:
         """Let a setting count as the user's choice from now on, so that no rule replaces it."""
         self._chosen.add(key)

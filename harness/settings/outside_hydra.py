@@ -1,6 +1,6 @@
 """Supports configurations composed without `hydra.main`, as by `hydra.compose`, which lack a folder and choices."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, cast
@@ -14,6 +14,7 @@ from omegaconf import DictConfig, OmegaConf, open_dict, read_write
 
 from harness.errors import UserError
 from harness.records.canonical import differences
+from harness.records.class_defaults import TAGGED
 from harness.settings import composing  # noqa: F401 - prepares Hydra for the caller's `hydra.compose`
 from harness.settings.arguments import is_override, read_setting_key, select_options
 from harness.settings.folders import CONF
@@ -57,8 +58,9 @@ def composed_as_typed(arguments: Sequence[str]) -> DictConfig | None:
         return None
 
 
-def name_stored_problem(arguments: Sequence[str], stored: str | None) -> list[str]:
+def name_stored_problem(arguments: Sequence[str], manifest: Mapping[str, Any]) -> list[str]:
     """Return the override that keeps a stored run's problem, if its command would take another one today; else []."""
+    stored = dict(zip(TAGGED, manifest.get("tags", ()), strict=False)).get("problem")
     if stored is None or "problem" in map(read_setting_key, filter(is_override, arguments)):
         return []
     config = composed_as_typed(select_options(arguments))

@@ -140,6 +140,8 @@ def test_the_steps_of_a_comparison_import_only_from_those_before_them():
 
 def name_layer(path):
     """Return the dotted name of a file's folder. Each file of the runner itself is a layer, as its folders are."""
+    if path.parent == ROOT / "harness/records/migrations":  # the readers call these, which read further records
+        return "harness.records"
     is_step = path.parent == ROOT / "harness/runner" and path.stem != "__init__"
     return ".".join((path.with_suffix("") if is_step else path.parent).relative_to(ROOT).parts)
 

@@ -2,14 +2,14 @@
 
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 from hydra.core.override_parser.types import Quote, QuotedString
 
 from harness.commands.sweeps.resume import KEY, saved_arguments, sweep_continued, sweep_restarted
 from harness.errors import UserError
-from harness.records.class_defaults import TAGGED
 from harness.records.jobs import AUTO
-from harness.settings.arguments import is_override, is_sweep, list_changed_overrides
+from harness.settings.arguments import is_override, is_sweep, list_changed_overrides, select_options
 from harness.settings.outside_hydra import composed_as_typed, name_stored_problem
 from harness.settings.saved_command import SavedCommand
 
@@ -32,9 +32,28 @@ def continued(arguments: Sequence[str], says: bool = True) -> list[str]:
         if name in (None, AUTO):  # a launcher may have restarted the sweep, which then goes on even without `resume=`
             return sweep_restarted(others, is_asked=name == AUTO)
         return sweep_continued(str(name), others)
-    if name is None:
-        return others
-    return [*others, f"++{KEY}{AUTO}"] if name == AUTO else _continue_run(name, others, says)
+    if name not in (None, AUTO):
+        return _continue_run(str(name), others, says)
+    others += _name_problem_of_fixed_folder(others)
+    return [*others, f"++{KEY}{AUTO}"] if name == AUTO else others
+
+
+def _name_problem_of_fixed_folder(arguments: Sequence[str]) -> list[str]:
+    """Return the override that keeps the problem of a run with checkpoints, if a repeated command names its folder."""
+    folders = [word.partition("=")[2].strip("'\"") for word in arguments if word.startswith("hydra.run.dir=")]
+    if not folders or SavedCommand.read(Path(folders[-1]), "manifest.json") is None:
+        return []
+    manifest = _read_manifest(Path(folders[-1]))
+    chosen = {
+        word for word in filter(is_override, select_options(manifest["arguments"])) if not word.startswith("problem=")
+    }
+    return name_stored_problem(arguments, manifest) if chosen.issubset(arguments) else []  # else it is another command
+
+
+def _read_manifest(directory: Path) -> dict[str, Any]:
+    from harness.records.record import Record  # noqa: PLC0415 - only a resume needs it
+
+    return Record(directory).manifest()
 
 
 def _continue_run(name: str, typed: Sequence[str], says: bool) -> list[str]:
@@ -46,9 +65,7 @@ def _continue_run(name: str, typed: Sequence[str], says: bool) -> list[str]:
     if not (directory / "manifest.json").is_file():
         example = f"such as runs/<date>/<time>-ddp-cpu, or be {AUTO}"
         raise UserError(f"{setting} must name the folder of a run, {example}: this is not one")
-    from harness.records.record import Record  # noqa: PLC0415 - only a resume needs it
-
-    options = dict(zip(TAGGED, Record(directory).manifest().get("tags", ()), strict=False))
+    manifest = _read_manifest(directory)
     command = SavedCommand.read(directory, "manifest.json")
     if command is None:
         raise UserError(f"{setting} names a run without checkpoints: start a new one with checkpoint.every_s=600")
@@ -59,7 +76,7 @@ def _continue_run(name: str, typed: Sequence[str], says: bool) -> list[str]:
     still_valid = [word for word in saved if word not in superseded]  # without those that were changed or typed again
     run_folder = QuotedString(str(command.places.now), Quote.single).with_quotes()
     resuming = [f"hydra.run.dir={run_folder}", "hydra.output_subdir=null", "++resume=true"]
-    still_valid += name_stored_problem([*still_valid, *typed], options.get("problem"))
+    still_valid += name_stored_problem([*still_valid, *typed], manifest)
     return [*_drop_obsolete(still_valid, typed, changed_keys), *typed, *resuming]
 
 

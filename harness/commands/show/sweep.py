@@ -29,7 +29,7 @@ def show_sweep(directory: Path) -> None:
     """
     sweep = SavedSweep.read(directory)
     if sweep is None:
-        raise UserError(f"the sweep in {shown(directory)} cannot be read: give its folder to `{typed('compare')}`")
+        raise UserError(f"{shown(directory)} holds no sweep: give its folder to `{typed('compare')}`")
     console = Terminal()
     try:
         slurm_states = ask_about_sweep(directory)

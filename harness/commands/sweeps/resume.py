@@ -3,7 +3,6 @@
 import os
 import shlex
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from pathlib import Path
 
 from hydra.core.override_parser.types import Quote, QuotedString
@@ -169,8 +168,12 @@ def _filter_extended(sweeps: Sequence[SavedSweep], arguments: Sequence[str]) -> 
 
 def _read_sweeps(directories: Sequence[Path]) -> Iterator[SavedSweep]:
     for directory in directories:
-        with suppress(NewerFormat):  # only a command that names such a sweep is refused
+        try:
             yield from filter(None, [SavedSweep.read(directory)])
+        except NewerFormat:  # the user may mean this sweep
+            raise
+        except UserError:  # a damaged sweep must not block all later ones
+            continue
 
 
 def _is_repeated(saved: SavedSweep, arguments: Sequence[str]) -> bool:

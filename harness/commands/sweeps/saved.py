@@ -1,6 +1,5 @@
 """Reads and writes `sweep.json`, which has a sweep's command and its jobs. This module imports nothing heavy."""
 
-import json
 import os
 import re
 import shlex
@@ -53,13 +52,11 @@ class SavedSweep:
         """Return the sweep in a folder; None if there is none.
 
         Raises:
-            UserError: if its file has a newer format.
+            UserError: if its file is damaged, or has a newer format.
         """
-        try:
-            content = json.loads((directory / SWEEP_FILE).read_text(encoding="utf-8"))
-            formats.check_format(content, formats.SWEEP_FORMAT, directory / SWEEP_FILE)
-        except OSError, AttributeError, json.JSONDecodeError, UnicodeDecodeError:
+        if not (directory / SWEEP_FILE).is_file():
             return None
+        content = formats.read_command_file(directory / SWEEP_FILE, formats.SWEEP_FORMAT)
         command = SavedCommand.read(directory, SWEEP_FILE)
         return None if command is None else cls(directory, command, content)
 

@@ -1,10 +1,9 @@
 """Lets the remaining and the added jobs of a stored sweep take what its finished jobs have had.
 
-A job's *sibling* is the finished job whose overrides are closest to its own. Today's files and rules may give that job
-other settings than its manifest has. The job then takes the stored ones, wherever it would have the same value as its
-sibling today. The defaults that were adapted to an algorithm belong together, so it takes all of these or none.
-
-A job takes no settings if the user has edited a file of its sibling, since the edit is meant to take effect.
+A job's *sibling* is the finished job whose overrides are closest to its own. An interrupted job counts too if it has a
+checkpoint, since it keeps its settings. Today's files and rules may give the sibling other settings than its manifest
+has. The job then takes the stored value of each setting in which the two do not differ today. The defaults that were
+adapted to an algorithm belong together, so it takes all of these or none.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -13,28 +12,26 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from hydra.core.override_parser.types import Quote, QuotedString
 from omegaconf import DictConfig
 
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.matching import Settings, list_differences
 from harness.commands.sweeps.saved import SavedJob, SavedSweep, decides_runs
+from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
-from harness.records.changed_files import FileChanges
 from harness.records.class_defaults import TAGGED, list_option_overrides
 from harness.records.record import Record
 from harness.runner.build import build_setup
-from harness.runner.defaults.sibling import PROBLEM_GROUPS
-from harness.runner.stored_values import restore_values_
+from harness.runner.defaults.sibling import PROBLEM_GROUPS, format_sibling, list_outdated
 from harness.settings.arguments import list_changed_overrides, read_setting_key, select_options
-from harness.settings.defaults import Defaults, overlaps
+from harness.settings.defaults import overlaps
 from harness.settings.mistakes import MISTAKES
 
 type Compose = Callable[[Sequence[str]], AbstractContextManager[DictConfig]]
 
 
 class Finished(NamedTuple):
-    """A job that has finished with the settings that its sweep gave it."""
+    """A job that has finished, or will go on from a checkpoint, with the settings that its sweep gave it."""
 
     overrides: Sequence[str]
     folder: Path
@@ -74,14 +71,14 @@ class Siblings:
             find_settings: returns the settings that a job has today; None if it cannot be built.
         """
         sibling = self._find_nearest(overrides)
-        outdated = self._list_outdated(sibling) if sibling else []
+        siblings_settings = find_settings(sibling.overrides) if sibling else None
+        outdated = self._list_outdated(sibling) if sibling and siblings_settings else []
         if sibling is None or not outdated:
             return []
         differing = set(map(read_setting_key, set(overrides) ^ set(sibling.overrides)))
         if differing & {"experiment", "sweep"}:  # a preset may choose anything
             return []
         settings = find_settings(overrides)
-        siblings_settings = find_settings(sibling.overrides)
         if settings and siblings_settings:
             differing.update(key.removesuffix("._target_") for key in list_differences(settings, siblings_settings))
         adapted = [key for key in sibling.manifest.get("suited", ()) if not overlaps(key, PROBLEM_GROUPS)]
@@ -89,20 +86,21 @@ class Siblings:
         is_trained_alike = differing.isdisjoint(("algorithm", "problem"))
         if not is_trained_alike or any(overlaps(key, training) and overlaps(key, differing) for key in outdated):
             differing.update(training)
-        folder = _quote(str(sibling.folder))
-        keys = map(_quote, sorted(differing))
-        return [f"++hydra.callbacks.report.sibling={{folder:{folder},differing:[{','.join(keys)}]}}"]
+        return [format_sibling(sibling.folder, differing)]
 
     @cached_property
     def _by_row(self) -> dict[frozenset[str], Finished]:
-        """The first finished job of each set of overrides, apart from the seed."""
+        """The first job with lasting settings for each set of overrides, apart from the seed."""
         by_row: dict[frozenset[str], Finished] = {}
         entries = journal.read(self._saved.directory)
         for number, job in enumerate(self._jobs):
             row = drop_seed(job.overrides)
-            if row in by_row or number not in entries or entries[number].status != "finished":
+            status = entries[number].status if number in entries else "interrupted"
+            folder = (self._saved.directory / (entries[number].folder if number in entries else job.folder)).resolve()
+            if row in by_row or not (
+                status == "finished" or (status == "interrupted" and CheckpointFolder(folder).latest())
+            ):
                 continue
-            folder = (self._saved.directory / entries[number].folder).resolve()
             with suppress(UserError):  # a job with `tracking=none` has no manifest
                 finished = Finished(job.overrides, folder, Record(folder).manifest())
                 if "id" in finished.manifest and not self._was_changed_alone(finished):
@@ -141,27 +139,12 @@ class Siblings:
         """Return the keys of the settings in which a job has had other defaults than it would get today."""
         if sibling.folder not in self._outdated:
             self._outdated[sibling.folder] = []
-            with suppress(Exception):  # the job itself reports why it cannot be built
-                self._outdated[sibling.folder] = self._compare_with_today(sibling)
+            overrides = [*sibling.overrides, *self.name_problem(sibling.overrides)]
+            with suppress(*MISTAKES), self._compose(overrides) as config:  # the added job reports such a mistake
+                self._outdated[sibling.folder] = list_outdated(config, build_setup(config), sibling.folder)
         return self._outdated[sibling.folder]
-
-    def _compare_with_today(self, sibling: Finished) -> list[str]:
-        with self._compose([*sibling.overrides, *self.name_problem(sibling.overrides)]) as config:
-            setup = build_setup(config)
-            defaults = Defaults(config, setup.invocation)
-            keys = [restored.key for restored in restore_values_(config, setup, sibling.manifest, defaults.is_typed)]
-            if any(map(defaults.is_in_users_file, keys)):
-                return []
-            keys += set(setup.suited).symmetric_difference(sibling.manifest.get("suited", ()))
-            files = FileChanges(Path(setup.settings.runs_dir))
-            is_edited = keys and any(file.is_edited for file in files.find(sibling.folder, sibling.manifest))
-            return [] if is_edited else keys
 
 
 def drop_seed(overrides: Iterable[str]) -> frozenset[str]:
     """Return the overrides that decide a job's row."""
     return frozenset(word for word in filter(decides_runs, overrides) if read_setting_key(word) != "seed")
-
-
-def _quote(text: str) -> str:
-    return QuotedString(text.replace("${", r"\${"), Quote.single).with_quotes()  # OmegaConf would interpolate "${"

@@ -1,7 +1,7 @@
 """The rows of a tuning, one for each combination of the values on the command line, and their baselines."""
 
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -24,7 +24,6 @@ from harness.runner.data_turns import take_turn_to_load
 from harness.runner.identity import describe_run
 from harness.runner.prediction.checks import describe_lack_of_losses
 from harness.runner.setup import Setup
-from harness.settings.arguments import read_setting_key, select_options
 from harness.settings.composing import composed, quoted
 from harness.settings.invocation import replace_overrides
 from harness.settings.mistakes import MISTAKES, sentence
@@ -126,13 +125,13 @@ def rows_of(
     keys: Sequence[str],
     config_dir: Path | None,
     hidden: Sequence[str] = (),
-    default_problems: Mapping[str, str] | None = None,
+    restore: Callable[[Case], Case] | None = None,
 ) -> tuple[list[Row], list[str]]:
     """Return the rows of a command line, and notes on the settings and combinations that are left out.
 
     Args:
         keys: the settings to tune in addition to the learning rate.
-        default_problems: for a resumed tuning, the result of `list_default_problems` when it began.
+        restore: gives the case of a resumed tuning the settings that it had.
 
     Raises:
         UserError: if no combination can run, or if no row has one of the keys.
@@ -146,7 +145,7 @@ def rows_of(
     def make_row(overrides: Sequence[str], _: int) -> Row:
         distinctive = [word for word in overrides if word not in common]
         case = Case(tuple(overrides), folder, tuple(hidden))
-        return _build_row(_keep_problem(case, default_problems) if default_problems else case, distinctive, keys)
+        return _build_row(restore(case) if restore else case, distinctive, keys)
 
     fitted = fit_settings(everything, make_row)
     for combination in fitted:
@@ -165,24 +164,6 @@ def rows_of(
         raise UserError(f"--tune {key} is no setting of these algorithms: name a number, such as algorithm.batch_size")
     left_out = [f"{label} is left out: {reason}" for label, reason in refused.items()]
     return list(rows.values()), [*explain_omissions(fitted), *left_out]
-
-
-def list_default_problems(rows: Sequence[Row]) -> dict[str, str]:
-    """Return the problems that the rows have taken by default, by their algorithms."""
-    return {row.setup.choices["algorithm"]: row.setup.choices["problem"] for row in rows if _takes_default(row.case)}
-
-
-def _takes_default(case: Case) -> bool:
-    return {"problem", "experiment"}.isdisjoint(map(read_setting_key, case.overrides))
-
-
-def _keep_problem(case: Case, default_problems: Mapping[str, str]) -> Case:
-    """Return a case that names the problem which it had when the tuning began, if its default has changed since."""
-    if not _takes_default(case):
-        return case
-    choices = replace(case, overrides=tuple(select_options(case.overrides))).config().hydra.runtime.choices
-    stored = default_problems.get(choices["algorithm"], choices["problem"])
-    return case if stored == choices["problem"] else replace(case, overrides=(f"problem={stored}", *case.overrides))
 
 
 def baselines_of(rows: Sequence[Row]) -> list[Row]:

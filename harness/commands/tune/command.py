@@ -13,11 +13,11 @@ from typing import Any
 from harness.commands.slurm.calls import JobLost
 from harness.commands.tune import lines, pool
 from harness.commands.tune.answer import Contest, Entry
-from harness.commands.tune.cases import Case, Row, list_default_problems, rows_of
+from harness.commands.tune.cases import Case, Row, rows_of
 from harness.commands.tune.changed_files import check_files
 from harness.commands.tune.cluster import Cluster
 from harness.commands.tune.ending import print_ending
-from harness.commands.tune.folder import begin, read_beginning
+from harness.commands.tune.folder import begin, read_arguments
 from harness.commands.tune.forecast import Forecast
 from harness.commands.tune.journal import Journal
 from harness.commands.tune.recipe_option import USUAL_FOLDER
@@ -26,6 +26,7 @@ from harness.commands.tune.recipe_schedule import WITHOUT_SCHEDULE, list_schedul
 from harness.commands.tune.recipes import write_recipes
 from harness.commands.tune.repeats import Repeats
 from harness.commands.tune.scaling import Scaling, scalings
+from harness.commands.tune.stored_rows import StoredRows, list_default_problems
 from harness.commands.tune.study import grouped, study
 from harness.commands.tune.targets import take_targets
 from harness.commands.unneeded_devices import hide_devices_from_runs, needs_devices
@@ -79,10 +80,9 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
             temporary = TemporaryDirectory(prefix="twinclock-", dir=Path.cwd() if cluster else None)
             hidden.append(f"runs_dir={stack.enter_context(temporary)}")
         # Make the rows, on a compute node if they depend on its hardware.
-        beginning = read_beginning(folder) if folder else {}
-        is_for_recipe = given.recipe and (folder is None or "--recipe" in beginning["arguments"])
-        problems = beginning.get("default_problems")
-        list_rows = partial(rows_of, keys=keys, config_dir=given.config_dir, hidden=hidden, default_problems=problems)
+        is_for_recipe = given.recipe and (folder is None or "--recipe" in read_arguments(folder)["arguments"])
+        restore = StoredRows(folder).restore if folder else None
+        list_rows = partial(rows_of, keys=keys, config_dir=given.config_dir, hidden=hidden, restore=restore)
         make_rows = partial(_make_rows, settings, list_rows, is_for_recipe)
         on_node = cluster.choose_caller([*settings, *hidden], given.config_dir) if cluster else None
         if on_node:

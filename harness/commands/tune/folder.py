@@ -1,6 +1,5 @@
 """Makes the folder of a tuning, and finds it and its arguments again for `resume=`."""
 
-import json
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
@@ -9,15 +8,16 @@ from typing import Any
 from harness.errors import UserError, require, unwritable
 from harness.records import mixed_loss
 from harness.records.canonical import to_json
+from harness.records.migrations import formats
 from harness.records.migrations.tunings import migrate_tuning_
 from harness.records.places import places_entry
-from harness.settings.folders import folders
+from harness.settings.folders import CONF, folders
 
 ARGUMENTS = "arguments.json"
 MAY_CHANGE = ("runs_dir=", "hydra/", "hydra.")  # the overrides that may be added to `resume=`
 
 
-def begin(runs_dir: Path, arguments: Sequence[str], default_problems: Mapping[str, str]) -> Path:
+def begin(runs_dir: Path, arguments: Sequence[str], default_problems: Mapping[str, str] | None = None) -> Path:
     """Make the folder of a new tuning. Save its arguments, and the paths by which it finds a project that has moved.
 
     Args:
@@ -30,8 +30,8 @@ def begin(runs_dir: Path, arguments: Sequence[str], default_problems: Mapping[st
     try:
         folder.mkdir(parents=True)
         possible_paths = (argument.partition("=")[2] for argument in arguments)
-        content: dict[str, Any] = {"arguments": list(arguments), mixed_loss.KEY: mixed_loss.AVERAGED}
-        content["default_problems"] = dict(default_problems)
+        content: dict[str, Any] = {formats.KEY: formats.TUNING_FORMAT, "arguments": list(arguments)}
+        content |= {mixed_loss.KEY: mixed_loss.AVERAGED, "default_problems": dict(default_problems or {})}
         _built_in, *users_config_folders = folders(arguments)
         content |= places_entry(folder, users_config_folders, possible_paths)
         (folder / ARGUMENTS).write_text(to_json(content, indent=2) + "\n", encoding="utf-8")
@@ -40,10 +40,14 @@ def begin(runs_dir: Path, arguments: Sequence[str], default_problems: Mapping[st
     return folder
 
 
-def read_beginning(folder: Path) -> dict[str, Any]:
-    """Return what `begin` has saved of the tuning in a folder, in today's form."""
-    content: dict[str, Any] = json.loads((folder / ARGUMENTS).read_text(encoding="utf-8"))
-    migrate_tuning_(content)
+def read_arguments(folder: Path) -> dict[str, Any]:
+    """Return what `begin` has saved of the tuning in a folder, in today's form.
+
+    Raises:
+        UserError: if that file is damaged, or has a newer format.
+    """
+    content = formats.read_command_file(folder / ARGUMENTS, formats.TUNING_FORMAT)
+    migrate_tuning_(content, [file.stem for file in (CONF / "algorithm").glob("*.yaml")])
     return content
 
 
@@ -65,6 +69,8 @@ def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:
     runs_dir = runs_dirs[-1] if runs_dirs else "runs"
     newest = max((Path(runs_dir).expanduser() / "tunings").glob("*"), default=Path(runs_dir))
     folder = newest if name == "last" else Path(name).expanduser()
+    if (folder / ARGUMENTS).is_file():
+        read_arguments(folder)  # this refuses a damaged or newer file
     if (command := SavedCommand.read(folder, ARGUMENTS)) is None:
         raise UserError(f"resume={name} must name a tuning, such as runs/tunings/<time>: {folder} is none")
     for word in list_changed_overrides(command.arguments, rest):

@@ -15,14 +15,14 @@ from statistics import median_low
 from typing import Any
 
 from harness.commands.tune.cases import Case
-from harness.commands.tune.folder import ARGUMENTS, MAY_CHANGE, read_beginning
+from harness.commands.tune.folder import ARGUMENTS, MAY_CHANGE, read_arguments
 from harness.environment.json_lines import append_line, read_lines
 from harness.errors import UserError, unwritable
 from harness.records import mixed_loss
 from harness.records.canonical import to_json
 from harness.records.dependencies import WrittenFiles
 from harness.records.record import Record
-from harness.settings.arguments import read_setting_key
+from harness.settings.arguments import of_hydra, read_setting_key
 from harness.settings.saved_command import SavedCommand
 from harness.tuning.trials import RATE, Result, Search, Trial
 
@@ -41,7 +41,7 @@ class Journal:
     def __init__(self, folder: Path) -> None:
         self._path = folder / TRIALS
         self._command = SavedCommand.read(folder, ARGUMENTS)  # the command that began the tuning, if it was saved
-        self._beginning = read_beginning(folder) if self._command else {}
+        self._saved = read_arguments(folder) if self._command else {}
         self._results: dict[Trial, Result] = {}  # in the order in which the trials have ended
         for trial, result in read_lines(self._path, _parse_line).entries:
             record = self._find_record(trial, result.record) if result.record else ""
@@ -54,6 +54,22 @@ class Journal:
     def get(self, trial: Trial) -> Result | None:
         """Return the result of a trial, or None if it has not run."""
         return self._results.get(self._make_key(self._restore_paths(trial)))
+
+    def find_final_run(self, case: Case) -> tuple[Trial, Path] | None:
+        """Return a trial of a row's case that has left a record, and its folder; None if there is none."""
+
+        def identify(
+            trial: Trial,
+        ) -> set[str]:  # a tuning that takes a target adds overrides for it, and for the budget
+            assert isinstance(trial.case, Case)
+            return {word for word in trial.case.overrides if not word.lstrip("+").startswith(("target.", "budget."))}
+
+        wanted = identify(self._make_key(self._restore_paths(Trial(case, (), 0, 0.0))))
+        for trial, result in self._results.items():
+            is_of_row = isinstance(trial.case, Case) and not trial.case.is_sequential
+            if is_of_row and result.record and identify(trial) == wanted:
+                return trial, Path(result.record)
+        return None
 
     def find_first_rate(self, default: float, search_from: Callable[[float], Search[Any]]) -> float:
         """Return the learning rate at which a search has begun, or `default` if the journal shows no other.
@@ -93,7 +109,7 @@ class Journal:
         """Return a trial that evaluates a loss which mixes means and sums as this tuning began: averaged, or pooled."""
         if self._command is None or not isinstance(trial.case, Case):
             return trial
-        return replace(trial, case=replace(trial.case, mixed_loss=self._beginning[mixed_loss.KEY]))
+        return replace(trial, case=replace(trial.case, mixed_loss=self._saved[mixed_loss.KEY]))
 
     def add(self, trial: Trial, result: Result) -> None:
         """Append a trial's result to the journal.
@@ -118,14 +134,16 @@ class Journal:
         return replace(trial, case=replace(trial.case, overrides=overrides))
 
     def _make_key(self, trial: Trial) -> Trial:
-        """Return a trial without its folders, the quotes that some paths need, and a problem that was its default."""
+        """Return a trial without its folders, the quotes that some paths need, and the defaults that it has kept."""
         case = trial.case
         if not isinstance(case, Case):
             return trial
-        has_named_problem = "problem" in map(read_setting_key, self._beginning.get("arguments", ["problem"]))
+        has_named_problem = "problem" in map(read_setting_key, self._saved.get("arguments", ["problem"]))
         ignored = MAY_CHANGE if has_named_problem else (*MAY_CHANGE, "problem=")
         overrides = tuple(re.sub("['\"]", "", word) for word in case.overrides if not word.startswith(ignored))
-        return replace(trial, case=replace(case, overrides=overrides, config_dir=None, folder=Path(case.folder).name))
+        hidden = tuple(word for word in case.hidden if not of_hydra(word))
+        case = replace(case, overrides=overrides, hidden=hidden, config_dir=None, folder=Path(case.folder).name)
+        return replace(trial, case=case)
 
     def _find_record(self, trial: Trial, record: str) -> str | None:
         """Return where a trial's run folder is now; None if it is gone, or has no summary.

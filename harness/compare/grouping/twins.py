@@ -97,8 +97,9 @@ def _collect_cell_ids(pairs: Sequence[Twins]) -> set[int]:
 
 def unlike(real: Cell, simulated: Cell) -> list[tuple[str, Any, Any]]:
     """Return the hardware settings that both cells have but with different values, as (name, real, simulated)."""
-    real_settings = settings(real.first_run.manifest, "hardware")
-    simulated_settings = settings(simulated.first_run.manifest, "hardware")
+    # A YAML file may leave out these settings, and they still tell two machines apart.
+    real_settings = {"hardware.stragglers": "{}", "hardware.tf32": None} | settings(real.first_run.manifest, "hardware")
+    simulated_settings = {"hardware.tf32": None} | settings(simulated.first_run.manifest, "hardware")
     if real_settings.get("hardware.network") == "Links" and simulated_settings.get("hardware.network") == "Switch":
         del real_settings["hardware.network"]  # these two classes describe the same network, each on its clock
     transport = simulated_settings.pop("hardware.transport", None)  # it may be "auto", so it is compared apart
@@ -140,7 +141,7 @@ def _compare_transports(real: Run, simulated: Run) -> list[tuple[str, Any, Any]]
 def _list_identities(cell: Cell) -> set[tuple]:
     """Return the keys by which twins are matched. Two cells train the same if they have a key in common.
 
-    A key is a hash of what a run trains (`pair_id`, or `settings_id` across releases), with the settings it omits.
+    A key is a hash of what a run trains (`pair_id` or `settings_id`), with the settings it omits.
     """
     config = cell.first_run.config
     values = goal(config) | schedule(config) | list_shared_versions(cell.first_run.manifest)

@@ -133,7 +133,7 @@ def _doubt_final_loss(table: Table, kind: str) -> Iterator[Doubt]:
 def _read_final_loss(line: Line) -> float:
     """Return the mean training loss with which a cell's runs used up their budget; 0 if one has none."""
     losses = line.cell.values(LOSS)
-    ends_at_target = any(run.config["budget"].get("until_target") for run in line.cell.runs)
+    ends_at_target = any(run.config.get("budget", {}).get("until_target") for run in line.cell.runs)
     return 0.0 if ends_at_target or len(losses) < len(line.cell.runs) else fmean(losses)
 
 

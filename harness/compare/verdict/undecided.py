@@ -119,7 +119,7 @@ def can_end_early(run: Run) -> bool:
         return True
     config = run.config
     plans_by_budget = depends_on_length(config) or is_its_own_measure(run)  # a cosine schedule, a search, an ensemble
-    if plans_by_budget or config["target"]["resolution"] is None:
+    if plans_by_budget or config.get("target", {}).get("resolution", "default") is None:
         return False
     is_permuted = config.get("data", {}).get("order") == "permuted"  # workers wait for each other between epochs
     return not is_permuted and not config.get("hardware", {}).get("deaths")  # a dead rank cannot agree on a last step

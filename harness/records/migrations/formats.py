@@ -1,5 +1,6 @@
 """The format numbers of files, and the releases that have written them."""
 
+import json
 import re
 from collections.abc import Mapping
 from pathlib import Path
@@ -12,6 +13,7 @@ KEY = "format"  # the files of releases up to 0.20 lack this key, and have forma
 # Raise a number when an earlier release would misread the file, so that such a release refuses it.
 MANIFEST_FORMAT = 2  # it holds for the other files of the run too
 SWEEP_FORMAT = 2
+TUNING_FORMAT = 2
 
 type Release = tuple[int, ...]  # such as (0, 7)
 
@@ -28,6 +30,23 @@ def check_format(content: Mapping[str, Any], newest: int, path: Path) -> None:
     if number > newest:
         limit = f"Twinclock {VERSION} reads formats up to {newest}"
         raise NewerFormat(f"{path} has format {number}, but {limit}: install a newer release")
+
+
+def read_command_file(path: Path, newest: int) -> dict[str, Any]:
+    """Return the content of the file in which a sweep or a tuning has saved its command.
+
+    Raises:
+        UserError: if the file is damaged, or has a newer format.
+    """
+    try:
+        content = json.loads(path.read_text(encoding="utf-8"))
+    except OSError, ValueError:
+        content = None
+    if isinstance(content, dict):
+        check_format(content, newest, path)
+    if not (isinstance(content, dict) and isinstance(content.get("arguments"), list)):
+        raise UserError(f"{path} cannot be read: restore it from a copy, or start anew without resume=")
+    return content
 
 
 def read_release(manifest: Mapping[str, Any]) -> Release:

@@ -1,19 +1,22 @@
 """Brings the `arguments.json` of a tuning into today's form."""
 
 import re
+from collections.abc import Sequence
 from typing import Any
 
 from harness.records import mixed_loss
-from harness.settings.folders import CONF
 
 _WITH_LAYERS = ("model_parallel", "pipedream", "pipeline", "tensor_parallel")
 
 
-def migrate_tuning_(content: dict[str, Any]) -> None:
-    """State how a tuning up to release 0.12 has evaluated a mixed loss, and the default problems up to release 0.20."""
+def migrate_tuning_(content: dict[str, Any], built_in: Sequence[str]) -> None:
+    """State how a tuning up to release 0.12 has evaluated a mixed loss, and the default problems up to release 0.20.
+
+    Args:
+        built_in: the names of the algorithms in conf/.
+    """
     content.setdefault(mixed_loss.KEY, mixed_loss.POOLED)
     if "default_problems" not in content:
-        built_in = (file.stem for file in (CONF / "algorithm").glob("*.yaml"))
         problems = {name: "digits_mlp" if name in _WITH_LAYERS else "logistic_regression" for name in built_in}
         has_preset = any(re.match(r"experiment=|\+\w+=", argument) for argument in content["arguments"])
         content["default_problems"] = {} if has_preset else problems

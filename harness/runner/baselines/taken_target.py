@@ -96,7 +96,7 @@ def _read_learning(file: Path) -> Learning:
         return Learning(**{name: float(number) for name, number in json.loads(file.read_text("utf-8")).items()})
     except (AttributeError, OSError, TypeError, ValueError) as error:
         fix = "restore it from a copy, or delete it, so that the sweep takes a target again"
-        raise UserError(f"{shown(file)} has the sweep's target, but cannot be read: {fix}") from error
+        raise UserError(f"{shown(file)} cannot be read: {fix}") from error
 
 
 def _find_learning(setup: Setup, progress: Progress) -> Learning:

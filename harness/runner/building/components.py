@@ -67,7 +67,9 @@ def build_unscaled_setup(config: DictConfig, kept: Collection[str] = ()) -> Setu
 def rebuild_components(config: DictConfig, earlier: Setup, problem: Problem | None = None) -> Setup:
     """Build the components again, and copy from `earlier` the fields that the rules for defaults have set."""
     setup = build_components(config, problem)
-    setup = replace(setup, suited=earlier.suited, has_default_workers=earlier.has_default_workers)
+    setup = replace(
+        setup, suited=earlier.suited, inherited=earlier.inherited, has_default_workers=earlier.has_default_workers
+    )
     return replace(setup, baseline_settings=earlier.baseline_settings, budget_recipe=earlier.budget_recipe)
 
 

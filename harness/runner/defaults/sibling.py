@@ -1,15 +1,21 @@
 """Gives a job of a resumed sweep the defaults that a finished job has had, so that both compete on equal terms.
 
-`harness/commands/sweeps/siblings.py` chooses that job, and names one only if it has had other defaults than today's.
+`harness/commands/sweeps/siblings.py` chooses that job, and names one only if it has had other defaults than today's. A
+row of a resumed tuning has its own finished run as its sibling.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
+from hydra.core.override_parser.types import Quote, QuotedString
+from omegaconf import DictConfig
+
 from harness.budget import Budget
 from harness.records.canonical import find_class_name
+from harness.records.changed_files import FileChanges
+from harness.records.class_defaults import TAGGED
 from harness.records.record import Record
 from harness.runner.defaults.keys import rebuild_group
 from harness.runner.setup import Setup
@@ -35,11 +41,48 @@ class Sibling:
     def read(cls, setup: Setup) -> Self | None:
         """Return the sibling that the sweep has passed to a job; None if there is none."""
         passed = setup.invocation.sibling
-        return passed and cls(Record(Path(passed.folder)).manifest(), list(passed.differing))
+        if passed is None:
+            return None
+        manifest = Record(Path(passed.folder)).manifest()
+        other_options = [
+            group for group, tag in zip(TAGGED, manifest["tags"], strict=False) if setup.choices[group] != tag
+        ]
+        return cls(manifest, [*passed.differing, *other_options])
 
     def is_exempt(self, defaults: Defaults, key: str) -> bool:
         """Return whether the job keeps its own value of a setting."""
         return overlaps(key, self.differing) or defaults.is_typed(key) or defaults.is_in_users_file(key)
+
+
+def list_outdated(config: DictConfig, setup: Setup, folder: Path, ignored: Sequence[str] = ()) -> list[str]:
+    """Return the keys of the settings in which the run in a folder has had other defaults than it would get today.
+
+    The result is [] if the user has edited one of the run's files, since the edit is meant to take effect.
+
+    Args:
+        config: the run's configuration as it is composed today, with its `setup`. It gets the stored values.
+    """
+    manifest = Record(folder).manifest()
+    defaults = Defaults(config, setup.invocation)
+    restored = restore_values_(config, setup, manifest, lambda key: defaults.is_typed(key) or overlaps(key, ignored))
+    keys = [change.key for change in restored]
+    if any(map(defaults.has_users_value, keys)):
+        return []
+    keys += [
+        key for key in set(setup.suited).symmetric_difference(manifest.get("suited", ())) if not overlaps(key, ignored)
+    ]
+    files = FileChanges(Path(setup.settings.runs_dir))
+    return [] if keys and any(file.is_edited for file in files.find(folder, manifest)) else keys
+
+
+def format_sibling(folder: Path, differing: Iterable[str]) -> str:
+    """Return the override that passes a `Sibling` to a job."""
+    keys = ",".join(map(_quote, sorted(differing)))
+    return f"++hydra.callbacks.report.sibling={{folder:{_quote(str(folder))},differing:[{keys}]}}"
+
+
+def _quote(text: str) -> str:
+    return QuotedString(text.replace("${", r"\${"), Quote.single).with_quotes()  # OmegaConf would interpolate "${"
 
 
 def take_siblings_conditions_(defaults: Defaults, setup: Setup) -> Setup:
@@ -64,7 +107,7 @@ def take_siblings_training_(defaults: Defaults, setup: Setup) -> Setup:
         return setup
     restored = restore_values_(defaults.config, setup, sibling.manifest, lambda key: sibling.is_exempt(defaults, key))
 
-    # A run's name and its row depend on which settings count as adapted, so the job has the same ones as its sibling.
+    # A run's row and its label depend on which settings count as adapted, so the job has the same ones as its sibling.
     adapted = [key for key in sibling.manifest.get("suited", ()) if not overlaps(key, sibling.differing)]
     for key in list(defaults.notes):
         if key not in adapted and not overlaps(key, sibling.differing):
@@ -74,8 +117,9 @@ def take_siblings_training_(defaults: Defaults, setup: Setup) -> Setup:
     for key, stored, _ in restored:
         if key in adapted or key.startswith("algorithm."):
             value = find_class_name(stored) if isinstance(stored, dict) else ""
-            defaults.notes[key] = f"{key}={value or stored}{REPLACES}the sweep's finished jobs have had it"
-    setup = _rebuild_groups(defaults, setup)
+            defaults.notes[key] = f"{key}={value or stored}{REPLACES}the finished runs have used it"
+    inherited = [change.key for change in restored if change.key not in adapted]
+    setup = replace(_rebuild_groups(defaults, setup), inherited=inherited)
     return setup if "budget.epochs" in defaults.notes else replace(setup, budget_recipe=None)
 
 

@@ -108,7 +108,7 @@ class Earlier(Record):
         if self._is_same_command(manifest):  # then only an edit of the user's files is a difference
             adapted = [*self.setup.suited, *manifest.get("suited", ())]
             defaults = Defaults(DictConfig({}), self.setup.invocation)
-            relevant = [key for key in relevant if defaults.is_in_users_file(key) and key not in adapted]
+            relevant = [key for key in relevant if defaults.has_users_value(key) and key not in adapted]
         return not changed_keys and all(key.startswith("tracking") for key in relevant)
 
     def _is_same_command(self, manifest: Mapping[str, Any]) -> bool:

@@ -15,7 +15,7 @@ from hardware.real.cores.topology import read_topology
 from hardware.real.machine import RealMachine
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
-from harness.records.class_defaults import list_option_overrides
+from harness.records.class_defaults import TAGGED, list_option_overrides
 from harness.records.record import Record
 from harness.runner.build import rebuild_setup
 from harness.runner.checkpoint_weights import COPIES
@@ -64,10 +64,16 @@ def restore_settings(config: DictConfig, setup: Setup, record: Record) -> tuple[
     """Restore a resumed run's stored settings in `config`, in place. Return the unchecked setup, and notes.
 
     Raises:
-        UserError: if the workers cannot divide the run's global batch.
+        UserError: if the command takes another problem by default, or the workers cannot divide the run's global batch.
     """
     manifest = record.manifest()
     typed = Typed(setup, manifest)
+    problem = manifest["tags"][TAGGED.index("problem")]
+    if problem != setup.choices["problem"] and not typed.covers("problem"):  # a file has named the folder
+        cause = (
+            f"{shown(record.directory)} holds a run of problem={problem}, but the default is {setup.choices['problem']}"
+        )
+        raise UserError(f"{cause}: add problem={problem} to continue it")
     # `setup.suited` has the settings whose defaults the harness has adapted to this run.
     keeps_workers = WORKERS in setup.suited or (_has_used_slow_cores(setup, manifest) and not typed.covers(WORKERS))
     if keeps_workers:

@@ -50,9 +50,24 @@ def test_the_server_of_a_run_of_release_0_7_stays_at_its_site(tmp_path):
 
 
 @pytest.mark.slow
+def test_a_repeated_command_with_a_fixed_folder_keeps_its_problem(tmp_path):
+    typed = ["algorithm=all_reduce", "hardware=sim_ethernet", "resume=auto"]
+    before = store_run(tmp_path / "run", *typed, "budget.steps=4", defaults=["problem=digits_mlp"])
+    for steps in (4, 8):
+        done = command(*typed, f"budget.steps={steps}", *QUICK, f"hydra.run.dir={tmp_path / 'run'}", cwd=tmp_path)
+        assert done.returncode == 0 and ("has finished already" in done.stdout) == (steps == 4), done.stderr
+    assert Record(tmp_path / "run").manifest()["tags"] == before["tags"]
+
+
+@pytest.mark.slow
 def test_a_repeated_command_finds_its_finished_run_although_a_default_has_changed(tmp_path):
-    typed = ["algorithm=all_reduce", "problem=digits_mlp", "hardware=sim_ethernet", "budget.steps=4"]
-    store_run(tmp_path / "run", *typed, defaults=["hardware.network.latency_s=0.5"])
+    file = tmp_path / "study/algorithm/mine.yaml"
+    file.parent.mkdir(parents=True)
+    file.write_text("defaults: [all_reduce, _self_]\nlearning_rate: ${problem.minibatch_learning_rate}\n")
+    typed = ["--config-dir=study", "algorithm=mine", "problem=digits_mlp", "hardware=sim_ethernet", "budget.steps=4"]
+    store_run(
+        tmp_path / "run", *typed, defaults=["hardware.network.latency_s=0.5", "problem.minibatch_learning_rate=0.01"]
+    )
     done = command(*typed, *QUICK, f"hydra.run.dir={tmp_path / 'run'}", cwd=tmp_path)
     assert done.returncode == 0 and "has finished already" in done.stdout, done.stderr
 

@@ -60,6 +60,7 @@ def test_a_run_of_a_version_that_compiled_nothing_resumes_as_it_ran(tmp_path):
     (path,) = {each.resolve() for each in tmp_path.rglob("manifest.json")}
     old = json.loads(path.read_text())
     old["arguments"].remove("algorithm.fused=false")
+    old["versions"]["twinclock"] = "0.4.0"
     del old["config"]["measured"]
     for key in kept_off:
         del old["config"]["algorithm"][key]

@@ -12,7 +12,6 @@ from hardware.real.transport import doorbells, progress
 from hardware.real.transport.choice import find_default_transport
 from hardware.real.transport.operation import Operation
 from harness.errors import UserError
-from harness.runner.resume.stored_settings import list_derived_settings
 
 RUN = ("algorithm=all_reduce", "hardware=cpu", "hardware.num_workers=2", "problem=digits_mlp")
 
@@ -77,4 +76,3 @@ def test_a_record_names_its_transport_and_an_older_run_resumes_over_gloo(tmp_pat
     done = command(f"resume={path.parent}", "budget.steps=8")
     assert done.returncode == 0, done.stderr
     assert json.loads(path.read_text())["facts"]["transport"] == "gloo"
-    assert "hardware.transport" in list_derived_settings(composed.unchecked(*RUN), json.loads(path.read_text()))

@@ -7,6 +7,7 @@ import signal
 import socket
 import sys
 import weakref
+from annotationlib import Format
 from dataclasses import replace
 from importlib import import_module
 from typing import get_type_hints
@@ -101,8 +102,7 @@ def test_the_result_of_every_dry_run_can_be_sent_between_ranks():
     assert any(found.values())
     for path, name in ((path, name) for path, names in found.items() for name in names):
         function = getattr(import_module(".".join(path.relative_to(ROOT).with_suffix("").parts)), name)
-        problems = dict.fromkeys(["Layered", "Problem", "Supervised"], object)
-        result = get_type_hints(function, problems | function.__wrapped__.__globals__)["return"]
+        result = get_type_hints(function, format=Format.FORWARDREF)["return"]  # a problem's class may be only a name
         assert Decoder(result).classes.keys() <= DRY_RUN_RESULTS.classes.keys(), name
 
 

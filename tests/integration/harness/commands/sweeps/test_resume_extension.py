@@ -21,6 +21,7 @@ from harness.commands.sweeps.sweep import sweep
 from harness.data_files.stamps import file_stamp, tree_stamp
 from harness.errors import UserError
 from harness.records import dependencies
+from harness.records.manifest import RunInfo, manifest
 from harness.records.places import Places
 from harness.records.record import Record
 from harness.settings.outside_hydra import load_command
@@ -28,6 +29,7 @@ from harness.settings.outside_hydra import load_command
 SMALL = ["problem=least_squares", "problem.samples=200", "problem.features=5", "hardware=sim_ethernet"]
 SMALL += ["hardware/compute=fixed", "hardware.num_workers=2", "baseline=none", "tracking=files", "budget.steps=2"]
 SMALL += ["algorithm=all_reduce"]
+TAGS = ["all_reduce", "sim_ethernet", "least_squares"]
 
 
 class Pretender:
@@ -136,7 +138,8 @@ def test_a_default_that_has_given_way_is_recognised_by_its_value_in_the_run():
 def test_a_job_has_the_value_that_it_ran_with_although_the_default_has_changed():
     (name,) = train()
     (job,) = Path("runs").glob("sweeps/*/0-*")
-    (job / "manifest.json").write_text(json.dumps({"id": name, "config": {"seed": 7}}))
+    info = RunInfo(name, name, "simulated", "virtual", 2, 7, "p", "q", None, TAGS, {"seed": 7})
+    (job / "manifest.json").write_text(json.dumps(manifest(info, [])))
     (job / "summary.json").write_text(json.dumps({"run/status": "finished"}))
     assert train("seed=7,0", "resume=last") == ["1-all_reduce-s0"]
 

@@ -104,6 +104,31 @@ def test_adapted_defaults_are_taken_only_where_the_added_value_does_not_change_t
 
 
 @pytest.mark.slow
+def test_rows_that_have_taken_a_default_have_the_label_of_their_sibling():
+    typed = ["algorithm=local_sgd", *DIGITS]
+    store_sweep(*typed, "hardware.num_workers=2", defaults=["algorithm.period=3"])
+    (first,) = Path("old").glob("0-*")
+    Record(first).amend({"name": Record(first).manifest()["name"].replace("(period=3)", "")})
+    sweep(*typed, "hardware.num_workers=2,4", "resume=old")
+    assert read_config(1)["algorithm"]["period"] == 3
+    assert {run.algorithm for run in read_runs(["old"])[0]} == {"local_sgd"}
+
+
+@pytest.mark.slow
+def test_an_interrupted_job_with_a_checkpoint_is_a_sibling_too():
+    typed = [*RUN, *DIGITS, "checkpoint.every_epochs=0.01", "checkpoint.keep=2"]
+    store_sweep(*typed, defaults=["hardware.network.latency_s=0.5"])
+    (first,) = Path("old").glob("0-*")
+    Record(first).finish({}, "interrupted")
+    Record(first).amend(
+        {"arguments": [word for word in Record(first).manifest()["arguments"] if "latency" not in word]}
+    )
+    Path("old/jobs.jsonl").unlink()
+    sweep(*typed, "seed=0,1", "resume=old")
+    assert count_runs_of_rows() == [[2]]
+
+
+@pytest.mark.slow
 def test_an_edit_of_a_users_file_takes_effect():
     file = Path("study/problem/mine.yaml")
     file.parent.mkdir(parents=True)

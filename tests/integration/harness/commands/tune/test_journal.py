@@ -36,7 +36,7 @@ def test_a_search_begins_where_it_began_before(tmp_path, search, default):
 @pytest.mark.slow(all_cases=True)
 @pytest.mark.parametrize("target", ["1.5", "null"])
 def test_a_tuning_with_other_defaults_resumes_without_a_new_trial(tmp_path, target):
-    defaults = ["problem=digits_mlp", "problem.minibatch_learning_rate=0.004"]
+    defaults = ["problem=digits_mlp", "problem.minibatch_learning_rate=0.004", "problem.minibatch_size=24"]
     typed = ["algorithm=all_reduce", "hardware=sim_ethernet", "hardware/compute=fixed", "hardware.num_workers=1,2"]
     typed += ["problem.hidden_sizes=[8]", f"target.loss={target}", "budget.epochs=2", "tracking=files"]
     tune = partial(module, "harness.commands.tune", "--seeds", "1", "--jobs", "1", cwd=tmp_path)

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 import pytest
 import torch
 from composed import checked, execution, setup
+from omegaconf import open_dict
 
 from algorithms.parts.optimizers.built_in import Adam, PlainSGD
 from harness.errors import UserError
@@ -169,6 +170,8 @@ class OwnHogwild(SharedModelAlgorithm, GradientAlgorithm):
 def test_a_users_algorithm_on_a_shared_model_gets_the_rate_of_hogwild():
     config = composed([*TINY, "algorithm=hogwild", "hardware=sim_numa2"], as_hydra=True)
     config.algorithm._target_ = f"{__name__}.OwnHogwild"
+    with open_dict(config):
+        del config.algorithm.optimizer  # this class has none
     config.algorithm.batch_size = "${problem.minibatch_size}"
     config.algorithm.learning_rate = "${problem.minibatch_learning_rate}"
     assert build_setup(config).algorithm.learning_rate == 0.0667

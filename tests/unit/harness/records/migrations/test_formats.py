@@ -8,7 +8,7 @@ import pytest
 from run_folders import write_run
 
 from harness.commands.run.resume import continued
-from harness.commands.sweeps.saved import save_sweep
+from harness.commands.tune import folder as tuning
 from harness.compare.reading.runs import read_runs
 from harness.errors import UserError
 from harness.records.baselines import read_baselines
@@ -44,11 +44,15 @@ def test_the_summary_of_a_newer_run_is_refused_too(tmp_path):
         Record(tmp_path / "run").summary()
 
 
-def test_a_newer_sweep_is_refused(tmp_path):
-    save_sweep(tmp_path, ["-m", "seed=0,1"], [])
-    change_file(tmp_path / "sweep.json", format=99)
-    with pytest.raises(UserError, match=r"sweep\.json has format 99"):
-        continued(["-m", f"resume={tmp_path}"])
+@pytest.mark.parametrize(("text", "reason"), [('{"format": 99}', "has format 99"), ('{"argum', "cannot be read")])
+def test_a_newer_or_damaged_sweep_or_tuning_is_refused(tmp_path, text, reason):
+    for name, resume in (
+        ("sweep.json", lambda word: continued(["-m", word])),
+        ("arguments.json", lambda word: tuning.continued([word])),
+    ):
+        (tmp_path / name).write_text(text)
+        with pytest.raises(UserError, match=f"{name} {reason}"):
+            resume(f"resume={tmp_path}")
 
 
 @pytest.mark.parametrize(
