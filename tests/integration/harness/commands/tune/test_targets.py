@@ -136,7 +136,7 @@ def test_a_damaged_file_of_a_sweeps_target_is_named_and_can_be_deleted(folder):
     assert done.returncode == 1 and file.name in done.stdout.replace("\n", "") and "Traceback" not in done.stderr
     file.unlink()
     run(folder, *jobs, "seed=0,1", "resume=out")
-    assert {read_summary(path.parent)["target/value"] for path in folder.glob("out/*/summary.json")} == {LEVEL}
+    assert [read_summary(path.parent)["target/value"] for path in folder.glob("out/*/summary.json")] == [LEVEL] * 2
 
 
 def test_a_tuning_averages_its_seeds_although_their_data_follow_the_seed(folder):

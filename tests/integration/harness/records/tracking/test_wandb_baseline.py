@@ -184,7 +184,7 @@ def test_a_loss_that_is_no_number_has_no_point(tmp_path, settings, run, baseline
 
 
 def test_a_damaged_baseline_gives_a_warning_and_the_curves_stay(tmp_path, settings, run, baseline, caplog):
-    (baseline.directory / "manifest.json").write_text("{}")
+    (baseline.directory / "manifest.json").write_text('{"name": "only"}')
     track(settings, run, baseline)
     check_curves(read_offline(tmp_path).rows)
     assert "baseline" in caplog.messages[0]
