@@ -44,9 +44,8 @@ def _name_problem_of_fixed_folder(arguments: Sequence[str]) -> list[str]:
     if not folders or SavedCommand.read(Path(folders[-1]), "manifest.json") is None:
         return []
     manifest = _read_manifest(Path(folders[-1]))
-    chosen = {
-        word for word in filter(is_override, select_options(manifest["arguments"])) if not word.startswith("problem=")
-    }
+    options = filter(is_override, select_options(manifest["arguments"]))
+    chosen = {word for word in options if not word.startswith("problem=")}
     return name_stored_problem(arguments, manifest) if chosen.issubset(arguments) else []  # else it is another command
 
 

@@ -97,9 +97,8 @@ class Siblings:
             row = drop_seed(job.overrides)
             status = entries[number].status if number in entries else "interrupted"
             folder = (self._saved.directory / (entries[number].folder if number in entries else job.folder)).resolve()
-            if row in by_row or not (
-                status == "finished" or (status == "interrupted" and CheckpointFolder(folder).latest())
-            ):
+            goes_on = status == "interrupted" and CheckpointFolder(folder).latest()
+            if row in by_row or not (status == "finished" or goes_on):
                 continue
             with suppress(UserError):  # a job with `tracking=none` has no manifest
                 finished = Finished(job.overrides, folder, Record(folder).manifest())

@@ -58,9 +58,8 @@ class Journal:
     def find_final_run(self, case: Case) -> tuple[Trial, Path] | None:
         """Return a trial of a row's case that has left a record, and its folder; None if there is none."""
 
-        def identify(
-            trial: Trial,
-        ) -> set[str]:  # a tuning that takes a target adds overrides for it, and for the budget
+        def identify(trial: Trial) -> set[str]:
+            """Return a trial's overrides, without those that a tuning adds when it takes a target."""
             assert isinstance(trial.case, Case)
             return {word for word in trial.case.overrides if not word.lstrip("+").startswith(("target.", "budget."))}
 

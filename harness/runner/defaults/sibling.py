@@ -44,9 +44,8 @@ class Sibling:
         if passed is None:
             return None
         manifest = Record(Path(passed.folder)).manifest()
-        other_options = [
-            group for group, tag in zip(TAGGED, manifest["tags"], strict=False) if setup.choices[group] != tag
-        ]
+        options = dict(zip(TAGGED, manifest["tags"], strict=False))
+        other_options = [group for group in TAGGED if setup.choices[group] != options[group]]
         return cls(manifest, [*passed.differing, *other_options])
 
     def is_exempt(self, defaults: Defaults, key: str) -> bool:
@@ -68,9 +67,8 @@ def list_outdated(config: DictConfig, setup: Setup, folder: Path, ignored: Seque
     keys = [change.key for change in restored]
     if any(map(defaults.has_users_value, keys)):
         return []
-    keys += [
-        key for key in set(setup.suited).symmetric_difference(manifest.get("suited", ())) if not overlaps(key, ignored)
-    ]
+    adapted_by_one = set(setup.suited).symmetric_difference(manifest.get("suited", ()))
+    keys += [key for key in adapted_by_one if not overlaps(key, ignored)]
     files = FileChanges(Path(setup.settings.runs_dir))
     return [] if keys and any(file.is_edited for file in files.find(folder, manifest)) else keys
 
