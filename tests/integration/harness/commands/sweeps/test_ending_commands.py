@@ -23,7 +23,7 @@ STUDIES = {  # the command, and the words of the doubt that its `next` command r
     "networks": (f"run -m {NETWORKS} {SHORT}", ""),
     "problems": (f"run -m {PROBLEMS} {SHORT}", ""),
     "twins": (f"run -m {TWINS} {SHORT}", ""),
-    "tuning": (f"tune --seeds 2 {TUNED} hardware.num_workers=2 target.loss=1 budget.epochs=6", "2 seeds cannot"),
+    "tuning": (f"tune --seeds 2 {TUNED} hardware.num_workers=2 target.loss=1 budget.epochs=6", "seeds cannot separate"),
 }
 
 

@@ -213,9 +213,9 @@ def test_a_sweep_that_numbered_every_combination_can_be_extended():
     with pytest.raises(KeyboardInterrupt):
         train(*swept, is_interrupted=True)
     forget("jobs", "format")
-    assert train("resume=last", base=[]) == ["2-local_sgd-period_2-s0", "3-local_sgd-period_4-s0"]
+    assert train("resume=last", base=[]) == ["0-all_reduce-s0", "2-local_sgd-period_2-s0", "3-local_sgd-period_4-s0"]
     new = train(*swept, "seed=0,1", "resume=last")
-    assert [folder.partition("-")[0] for folder in new] == ["0", "4", "5", "6"]
+    assert [folder.partition("-")[0] for folder in new] == ["4", "5", "6"]
     assert train("resume=last", base=[]) == []
 
 
