@@ -1,6 +1,5 @@
 """A table has measured times, each speedup has its command's baseline, and it says which rows it cannot believe."""
 
-import json
 import math
 import re
 import shutil
@@ -161,10 +160,11 @@ def test_a_repeated_job_gets_the_measured_time_of_the_best_baseline(tmp_path, mo
     common = {"kind": "real", "run__command_id": "sweep", "time__timings_s": [0.4, 0.1, 0.1]}
     repeated = write_trained(tmp_path / "two", "ddp", curve(1, 0.4), slow, **common)
     record = Record(repeated)
-    stored = {"speedup/timing_factor": 0.5, "speedup/baseline_s": 0.5, "time/median_timing_s": 0.1}
+    stored = record.summary() | {"speedup/timing_factor": 0.5, "speedup/baseline_s": 0.5, "time/median_timing_s": 0.1}
     if is_of_release_0_14:
-        stored = {"speedup/timing_factor": 2.0, "speedup/baseline_s": 2.0}
-    record.finish(json.loads((repeated / "summary.json").read_text()) | stored, "finished")
+        stored |= {"speedup/timing_factor": 2.0, "speedup/baseline_s": 2.0}
+        del stored["time/median_timing_s"]
+    record.finish(stored, "finished")
     assert read_runs([repeated])[0][0].summary["speedup/baseline_s"] == pytest.approx(0.5)
     assert list_speedups(read_table(repeated)) == pytest.approx([5])
 
