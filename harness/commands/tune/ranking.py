@@ -56,7 +56,15 @@ def join_clocks(tables: Sequence[Table]) -> Table | None:
 
 
 def _compare_cell(cell: Cell, baseline: Baseline) -> Cell:
-    compared = [against(run, baseline.of_seed(run.seed)) for run in cell.runs]
+    """Compare each run with the baseline's run of the same seed, or else with one that no other run is compared with.
+
+    A row that has retreated to a lower rate has other seeds than the baseline. Since each of its runs gets a different
+    partner, the interval of its speedup includes the baseline's spread.
+    """
+    seeds = {run.seed for run in cell.runs}
+    baseline_seeds = {run.seed for run in baseline.cell.runs}
+    partner_seeds = dict(zip(sorted(seeds - baseline_seeds), sorted(baseline_seeds - seeds), strict=False))
+    compared = [against(run, baseline.of_seed(partner_seeds.get(run.seed, run.seed))) for run in cell.runs]
     return Cell([run.changed(summary={**run.summary, TUNED: True}) for run in compared])
 
 

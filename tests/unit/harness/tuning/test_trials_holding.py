@@ -144,14 +144,18 @@ def test_no_slower_row_beats_a_tuned_baseline_that_missed_the_target_with_one_se
 
 
 @pytest.mark.parametrize("first_seed", [0, 100])
-def test_a_tuning_pairs_its_runs_with_the_baseline_as_a_sweep_does(tmp_path, row, first_seed):
+def test_a_tunings_speedup_has_the_spread_of_the_baseline_with_any_seeds(tmp_path, row, first_seed):
     (sequential,) = baselines_of([row])
     baseline = make_winner(tmp_path / "baseline", sequential, [curve(2), curve(2.5), curve(5)])
     winner = make_winner(tmp_path / "row", row, [curve(2, epoch_s=0.25)] * 3, first_seed=first_seed)
     contest = Contest([baseline, winner])
     entry = contest.entry(contest.rows[0])
-    baseline_s = 2.5 if first_seed else (2 * 2.5 * 5) ** (1 / 3)  # other seeds than the baseline's meet its median run
-    assert entry["speedup"] == pytest.approx(baseline_s / 0.5) and entry["outcome"] == "won"
+    assert entry["speedup"] == pytest.approx((2 * 2.5 * 5) ** (1 / 3) / 0.5) and entry["outcome"] == "won"
+    assert entry["speedup_high"] > 2 * entry["speedup"]  # the row's own times are all equal
+
+    close = make_winner(tmp_path / "close", row, [curve(2, epoch_s=1.0)] * 3, first_seed=first_seed)
+    contest = Contest([baseline, close])
+    assert contest.entry(contest.rows[0])["outcome"] == "undecided"
 
 
 @pytest.mark.parametrize(
