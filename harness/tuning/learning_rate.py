@@ -3,9 +3,12 @@
 Rates lie on a grid with steps of sqrt(2), which is widened until the best one is inside (Charles et al., "Scaling Laws
 for DiLoCo", arXiv:2503.09799). Unlike in that paper, few points of the grid are run, and most of them briefly:
 
-    approach   three rates, a factor of 4 apart, move towards the lowest loss; their length grows until one arrives
-    refine     the two neighbours on each side of the best are run, and given up at 1.5 times its epochs
+    race       double or halve the rate while that helps, and stop each trial when it falls behind the best
+    approach   while no trial arrives, three rates, a factor of 4 apart, move towards the lowest loss and grow longer
+    refine     the race goes on with factors of sqrt(2)
     confirm    the best ones get more seeds, since a rate near the limit of stability may win by luck
+
+A run whose rate nobody gave takes the winner of the race. A tuning also refines and confirms it.
 """
 
 import math
@@ -16,14 +19,16 @@ from statistics import geometric_mean, stdev
 from harness.tuning.trials import RATE, Result, Search, Settings, Trial
 
 SEEDS = (10_001, 10_002, 10_003)  # the seeds of trials; the reported runs have other seeds
+DOUBLE = 2  # the grid points between a learning rate and its double
 COARSE = 4  # the grid points between two learning rates of the first, coarse search
 FURTHEST = 48  # the most grid points that the search moves from its first learning rate: a factor of 16 million
 GROWTH = 3.0  # the factor by which trials get longer while none reaches the target
-HOPELESS = 1.5  # a learning rate is given up after this multiple of the best one's epochs
+BEHIND = 1.25  # a trial is given up after this multiple of the best one's epochs, in which a winner holds the target
 CLOSE = 1.3  # a learning rate gets more seeds if it needs at most this multiple of the best one's epochs
 UNLUCKY = 3.0  # a further seed is given up after this multiple of the best learning rate's epochs
 STAGNANT = 0.9  # longer trials are stagnant if they leave more than this fraction of the previous gap to the target
 DEEPEST = 9  # the most learning rates that the coarse search tries below its best one
+PLATEAU_TRIALS = 2  # the most lower rates that are tried if the longest trials have all ended alike
 PATIENT_EPOCHS = 10.0  # trials shorter than this grow even without progress, since a loss may begin flat
 
 
@@ -64,8 +69,8 @@ class RateSearch:
     Args:
         others: the trials' settings other than the learning rate.
         most_epochs: the length of the longest trial.
-        is_brief: whether the search is one of several, such as one for each batch size. It then refines with one
-            neighbour on each side, and confirms the best two rates.
+        is_brief: whether the search is one of several, such as one for each batch size. It then races with factors
+            of sqrt(2) at once, and confirms only the best two rates.
     """
 
     def __init__(self, case: Hashable, others: Settings, most_epochs: float = math.inf, is_brief: bool = False) -> None:
@@ -86,15 +91,25 @@ class RateSearch:
         return (yield from self.confirm())
 
     def locate(self, rate: float, epochs: float, is_near: bool) -> Search[BestRate]:
-        """Run the first part of `run`, which finds the best learning rate with one seed."""
+        """Run the first part of `run`, which finds the best learning rate of the grid with one seed."""
+        best = yield from self.race(rate, epochs, is_near)
+        if best.first.reached:
+            yield from self._climb(1, epochs)
+        return self._summarize_point(self._find_best())
+
+    def race(self, rate: float, epochs: float, is_near: bool) -> Search[BestRate]:
+        """Run the first part of `locate`, which finds the best learning rate within a factor of 2."""
         self._start = point_of(rate)
         epochs = min(epochs, self._most_epochs)
+        stride = 1 if self._is_brief else DOUBLE
         if is_near:
-            yield from self._run_trials(self._list_points_around(self._start, 1, 1), SEEDS[:1], epochs)
+            yield from self._run_trials([self._start], SEEDS[:1], epochs)
+            yield from self._climb(stride, epochs)
         if not self._get_first_result(self._find_best()).reached:
             yield from self._approach(epochs)
+            yield from self._leave_plateau()
         if self._get_first_result(self._find_best()).reached:
-            yield from self._refine()
+            yield from self._climb(stride, epochs)
         return self._summarize_point(self._find_best())
 
     def confirm(self) -> Search[BestRate]:
@@ -137,13 +152,32 @@ class RateSearch:
             reach = min(3 * reach, DEEPEST) if is_stagnant else 1
             epochs = min(GROWTH * epochs, self._most_epochs)
 
-    def _refine(self) -> Search[None]:
-        """Try the neighbours of the best point, until the best point stays the same."""
-        best = None
-        reach = 1 if self._is_brief else 2
-        while best != (best := self._find_best()):
-            points = self._list_points_around(best, 1, reach)
-            yield from self._run_trials(points, SEEDS[:1], HOPELESS * self._get_first_result(best).epochs)
+    def _leave_plateau(self) -> Search[None]:
+        """Try lower rates with the longest trials, while no trial has arrived and the lowest rate is no worse."""
+        for _ in range(PLATEAU_TRIALS):
+            lowest = self._list_points()[0]
+            leader = self._get_first_result(self._find_best())
+            is_worse = STAGNANT * self._get_first_result(lowest).left > leader.left
+            if leader.reached or leader.is_refused or is_worse or self._most_epochs == math.inf:
+                return
+            yield from self._run_trials([lowest - COARSE], SEEDS[:1], self._most_epochs)
+
+    def _climb(self, stride: int, epochs: float) -> Search[None]:
+        """Try the neighbours of the best point, one at a time and the higher one first, until neither is better.
+
+        Args:
+            epochs: the length of the trials as long as none has reached the target.
+        """
+        while True:
+            best = self._find_best()
+            leader = self._get_first_result(best)
+            limit = BEHIND * leader.epochs if leader.reached else epochs
+            for point in reversed(self._list_points_around(best, stride, 1)):
+                yield from self._run_trials([point], SEEDS[:1], limit)
+                if self._find_best() != best:
+                    break
+            else:
+                return
 
     def _confirm(self, best: int) -> Search[int]:
         """Run all seeds for the best points and for neighbours that come close, and return the best over all seeds."""
@@ -155,7 +189,7 @@ class RateSearch:
             yield from self._run_trials(points, SEEDS, longest)
             _, best = min((self._score(point, longest) * self._estimate_error(point), point) for point in points)
             neighbours = self._list_points_around(best, 1, 1)
-            yield from self._run_trials(neighbours, SEEDS[:1], HOPELESS * epochs)
+            yield from self._run_trials(neighbours, SEEDS[:1], CLOSE * epochs)
             limit = CLOSE * self._score(best, longest)
             rivals: set[int] = set()  # the points that deserve all seeds too
             if not self._is_brief:

@@ -13,17 +13,21 @@ falls by a factor of 1000 would meet its target at 100 times its final loss.
 
 import math
 from collections.abc import Hashable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from statistics import median_low
 
 import numpy as np
 
 from harness.errors import UserError
 from harness.target import LOSS, Target
-from harness.tuning.learning_rate import COARSE, FURTHEST, SEEDS, point_of, rate_at
+from harness.tuning.learning_rate import COARSE, DOUBLE, FURTHEST, SEEDS, point_of, rate_at
 from harness.tuning.trials import RATE, Result, Search, Trial
 
 FRACTION = 0.9  # the target lies at this fraction of the way from the initial value to the best one
 RATES_PER_SIDE = 3  # the coarse rates on each side of the first one, which span a factor of 64 in each direction
+ROUGH_FRAC = 0.125  # the coarse rates train for this fraction of the budget
+ROUGH_STEPS = 64  # and for at least this many steps, if the budget has them
 
 
 @dataclass(frozen=True)
@@ -88,31 +92,63 @@ def read_halfway(samples: Sequence[float], values: Sequence[float], rises: bool)
     return float(np.interp(samples[-1] / 2, samples, fit.x))
 
 
-def find_best_learning(case: Hashable, target: Target, rate: float, epochs: float) -> Search[Learning]:
+def find_best_learning(
+    case: Hashable, target: Target, rate: float, epochs: float, step_epochs: float = 0.0
+) -> Search[Learning]:
     """Search for the learning rate with which a sequential case is furthest halfway through its budget of `epochs`.
 
-    Coarse rates around `rate` are tried, then further ones while the best lies at their edge, then its two neighbours.
+    The search starts from `find_rough_learning`, and doubles or halves the rate while that helps.
 
     Raises:
         UserError: if no rate improves the metric.
     """
+    rough = yield from find_rough_learning(case, target, rate, epochs, step_epochs)
+    return (yield from climb_rates(case, target, [point_of(rough.rate)], epochs, DOUBLE))
+
+
+def find_rough_learning(
+    case: Hashable, target: Target, rate: float, epochs: float, step_epochs: float = 0.0
+) -> Search[Learning]:
+    """Try coarse rates around `rate` for a small part of the budget, and return the one that gets furthest.
+
+    Args:
+        step_epochs: the epochs of one step.
+
+    Raises:
+        UserError: if no rate improves the metric, even with the whole budget.
+    """
     start = COARSE * round(point_of(rate) / COARSE)  # runs with similar rates try the same ones
+    points = range(start - RATES_PER_SIDE * COARSE, start + RATES_PER_SIDE * COARSE + 1, COARSE)
+    short_epochs = max(ROUGH_FRAC * epochs, ROUGH_STEPS * step_epochs)
+    if short_epochs < epochs:
+        with suppress(UserError):  # a metric may begin flat
+            return (yield from climb_rates(case, target, points, short_epochs, COARSE))
+    return (yield from climb_rates(case, target, points, epochs, COARSE))
+
+
+def climb_rates(
+    case: Hashable, target: Target, points: Sequence[int], epochs: float, stride: int, most_trials: float = math.inf
+) -> Search[Learning]:
+    """Try some points of the grid, and then the neighbours of the best one, until neither of them gets further.
+
+    Raises:
+        UserError: if no rate improves the metric.
+    """
+    start = median_low(points)
     results: dict[int, Result] = {}  # by the rate's point on the grid
-    points = list(range(start - RATES_PER_SIDE * COARSE, start + RATES_PER_SIDE * COARSE + 1, COARSE))
     learnings: dict[int, Learning] = {}
-    while points:
+    while points and len(results) < most_trials:
         trials = [Trial(case, ((RATE, rate_at(point)),), SEEDS[0], epochs) for point in points]
         results |= zip(points, (yield trials), strict=True)
         learnings = _select_learnings(results, target, epochs)
         if learnings:
             best = _find_best_point(learnings, target)
-            distance = COARSE if best in (min(results), max(results)) else COARSE // 2
-            points = [best - distance, best + distance]
-        elif all(result.is_refused for result in results.values()):
+            candidates = [best + stride, best - stride]
+        elif len(results) > 1 and all(result.is_refused for result in results.values()):
             break
         else:  # every rate may be too high, as for a pretrained model
-            points = [min(results) - COARSE]
-        points = [point for point in points if point not in results and abs(point - start) <= FURTHEST]
+            candidates = [min(results) - COARSE]
+        points = [point for point in candidates if point not in results and abs(point - start) <= FURTHEST][:1]
     if not learnings:
         raise UserError(f"no target was set, and none can be taken, since {_explain_failure(results, target)}")
     return learnings[_find_best_point(learnings, target)]

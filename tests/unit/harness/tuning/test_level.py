@@ -14,12 +14,12 @@ RISING = Target(None, "eval/loss", mode="max")
 
 
 def search(respond, target=FALLING):
-    """Return what the search finds from a rate of 0.1, and the rates that it has tried."""
+    """Return what the search finds from a rate of 0.1, and the rate and the epochs of each trial."""
     rates = []
 
     def run(trials):
         new_rates = [dict(trial.settings)[RATE] for trial in trials]
-        rates.extend(new_rates)
+        rates.extend(zip(new_rates, [trial.stop_epochs for trial in trials], strict=True))
         return [respond(rate) for rate in new_rates]
 
     return driven(find_best_learning("", target, 0.1, 10.0), run), rates
@@ -32,9 +32,19 @@ def test_the_best_rate_is_found_if_the_default_is_far_too_low_or_blows_up(best_r
             return Result(error="diverged")
         return Result(initial=2.0, halfway=2.0 * math.exp(-rate / best_rate))
 
-    learning, rates = search(respond)
+    learning, trials = search(respond)
     assert learning.rate == pytest.approx(best_rate, rel=0.01)  # rates have three digits
-    assert len(set(rates)) == len(rates) <= 16
+    assert len(set(trials)) == len(trials)
+    assert sum(epochs for _, epochs in trials) <= 6 * 10.0  # seven rates with the whole budget would cost more
+
+
+def test_a_loss_that_is_flat_in_the_short_trials_gets_the_whole_budget():
+    def respond(trial):
+        gain = dict(trial.settings)[RATE] == 4.0 and trial.stop_epochs == 10.0
+        return Result(initial=2.0, halfway=1.0 if gain else 2.0)
+
+    learning = driven(find_best_learning("", FALLING, 0.1, 10.0), lambda trials: list(map(respond, trials)))
+    assert (learning.rate, learning.epochs) == (4.0, 10.0)
 
 
 def test_a_rising_metric_takes_the_highest_value_and_a_target_below_it():

@@ -10,7 +10,7 @@ import pytest
 
 from harness.compare.grouping.statistics import CONFIDENCE, student
 from harness.tuning.critical_batch import fitted
-from harness.tuning.learning_rate import SEEDS, rate_at
+from harness.tuning.learning_rate import SEEDS, RateSearch, rate_at
 from harness.tuning.settings import Question, tuned
 from harness.tuning.trials import BATCH, RATE, Result, driven, together
 
@@ -54,6 +54,15 @@ def test_the_best_learning_rate_of_the_grid_is_found_from_a_distant_start(start,
     found = driven(tuned(question(start)), machine(beyond=beyond))
     assert steps_of(found.best.rate, 16, 1.3) == GRID_BEST
     assert min(found.best.tried) < found.best.rate < max(found.best.tried)
+
+
+@pytest.mark.parametrize("beyond", ["diverges", "ends on a plateau"])
+@pytest.mark.parametrize("start", [0.125, 0.5, 1.0, 4.0])
+def test_a_race_ends_within_a_factor_of_2_of_the_best_rate(start, beyond):
+    log = []
+    best = driven(RateSearch("case", (), 20.0).race(start, 20.0, is_near=True), machine(beyond=beyond, log=log))
+    assert best.rate in (0.5, 1.0)
+    assert len(log) <= (4 if start in (0.5, 1.0) else 12)
 
 
 def test_hopeless_trials_are_stopped_early():
