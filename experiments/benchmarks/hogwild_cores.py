@@ -7,7 +7,7 @@
 throughput and its share of `other` time. Beside them stands what gensim gains from as many threads on the same
 sentences, which needs `pip install gensim`. The targets are 0.95 of gensim's gain, and 3% of `other` time.
 
-`crowd` gives the throughput up to the target of 64 threads over that of 2, on the default problem. On two cores that
+`crowd` gives the throughput up to the target of 64 threads over that of 2, on logistic regression. On two cores that
 shows what the harness costs for each thread, and the target is 0.7. We measured 0.94 on a Xeon (2.0 GHz).
 
 The runs take turns, and each figure is the median of the repeats.
@@ -26,6 +26,7 @@ from harness.problems.built_in.word2vec import Word2Vec
 from harness.runner.baselines.setups import make_baseline
 
 HOGWILD = ("algorithm=hogwild", "hardware=cpu")
+REGRESSION = (*HOGWILD, "problem=logistic_regression")
 WORD2VEC = (*HOGWILD, "problem=word2vec", "budget.epochs=1")
 CROWD = 64
 RATE = "target/samples_per_s"
@@ -65,8 +66,8 @@ def compare_with_gensim(repeats: int, overrides: list[str]) -> dict[str, Any]:
 
 def compare_crowd(repeats: int, overrides: list[str]) -> dict[str, Any]:
     """Return the throughput of many threads over that of two, with the ratio of each repeat."""
-    pair = set_up_run(*HOGWILD, *overrides, "hardware.num_workers=2")
-    crowd = set_up_run(*HOGWILD, *overrides, f"hardware.num_workers={CROWD}")
+    pair = set_up_run(*REGRESSION, *overrides, "hardware.num_workers=2")
+    crowd = set_up_run(*REGRESSION, *overrides, f"hardware.num_workers={CROWD}")
     train_setup(pair)  # warm-up
     ratios = [train_setup(crowd)[RATE] / train_setup(pair)[RATE] for _ in range(repeats)]
     return {"ratio": statistics.median(ratios), "ratios": ratios}

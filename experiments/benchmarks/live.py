@@ -32,10 +32,10 @@ CASES = {
     "all_reduce": ["algorithm=all_reduce", *LAYERS, "budget.epochs=100"],
     "fsdp": ["algorithm=fsdp", *LAYERS, "budget.epochs=30"],
     "parameter_server": ["algorithm=parameter_server", *LAYERS, "hardware.num_workers=1", "budget.epochs=60"],
-    "hogwild": ["algorithm=hogwild", "budget.epochs=250"],
+    "hogwild": ["algorithm=hogwild", "problem=logistic_regression", "budget.epochs=250"],
     "short_all_reduce": ["algorithm=all_reduce", "problem=digits_mlp", "budget.epochs=4"],
     "short_local_sgd": ["algorithm=local_sgd", "problem=digits_mlp", "budget.epochs=4"],
-    "short_hogwild": ["algorithm=hogwild"],
+    "short_hogwild": ["algorithm=hogwild", "problem=logistic_regression"],
 }
 
 

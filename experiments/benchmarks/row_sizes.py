@@ -81,7 +81,8 @@ def latency_s(size: int) -> float:
 
 def simulated(size: int, constants: dict[str, float]) -> float:
     """Return the seconds of a nonzero in the third epoch of simulated SGD. `constants` are settings of the hardware."""
-    problem = [f"problem.synthetic_samples={size // ROW_BYTES}", "problem.test_fraction=0", "tracking=none"]
+    problem = ["problem=logistic_regression", f"problem.synthetic_samples={size // ROW_BYTES}"]
+    problem += ["problem.test_fraction=0", "tracking=none"]
     settings = [f"hardware.{name}={value}" for name, value in constants.items()]
     run_s = []
     for epochs in (2, 3):

@@ -13,7 +13,7 @@ Prints one JSON line for each part, all of them by default. What is compared tak
     sockets    simulated machines of two and four sockets, 1 to 64 workers: speedup by sharing; simulated updates/s
 
 On an EPYC (2.45 GHz), two replicas with the default `merge_every` reach the target 1.4 to 2.3x as fast as one worker
-(`twinclock run baseline=fresh algorithm.sharing=replica_per_worker`).
+(`twinclock run problem=logistic_regression baseline=fresh algorithm.sharing=replica_per_worker`).
 
 The simulator also predicts the additions that Hogwild loses. On a Xeon (2.0 GHz), it predicts 0.16% where 0.09 to 0.43%
 are counted, and up to 4x too many on tiny models (`python -m experiments.lost_updates`, with `hardware=cpu` and then
@@ -156,7 +156,8 @@ def steady(execution: Execution) -> float:
 
 def problem_of(*settings: str) -> Problem:
     """Return logistic regression with some settings changed."""
-    return build(composed([f"problem.{setting}" for setting in ("dtype=float32", *settings)]).problem, "problem")
+    overrides = [f"problem.{setting}" for setting in ("dtype=float32", *settings)]
+    return build(composed(["problem=logistic_regression", *overrides]).problem, "problem")
 
 
 def hardware_of(name: str, workers: int, *overrides: str, config_dir: Path | None = None) -> Hardware:

@@ -79,7 +79,8 @@ def train(algorithm: str, width: int, points: int) -> None:
     """Do one run with this many evaluation points. With 0, only train, without snapshots and evaluation."""
     settings = [f"algorithm={algorithm}", f"hardware={CASES[algorithm]}", f"hardware.num_workers={WORKERS}"]
     settings += ["algorithm.batch_size=1", "budget.epochs=1", f"budget.observations={points or 1}", "tracking=none"]
-    setup = build_setup(composed([*settings, "target.loss=null", "algorithm.learning_rate=0.001"], as_hydra=True))
+    settings += ["problem=logistic_regression", "target.loss=null", "algorithm.learning_rate=0.001"]
+    setup = build_setup(composed(settings, as_hydra=True))
     problem = Wide(
         "float32", learning_rate=0.01, minibatch_size=1, minibatch_learning_rate=0.01, target_loss=None, width=width
     )

@@ -24,7 +24,8 @@ def main(arguments: Sequence[str]) -> int:
     """Run the command; return the exit status."""
     options = _make_parser().parse_intermixed_args(arguments)
     try:
-        config = composed(["algorithm=hogwild", "tracking=none", *options.overrides], options.config_dir, as_hydra=True)
+        overrides = ["algorithm=hogwild", "problem=logistic_regression", "tracking=none", *options.overrides]
+        config = composed(overrides, options.config_dir, as_hydra=True)
         from experiments.lost_updates.counting import count  # noqa: PLC0415 - --help must not wait for torch
         from harness.runner.build import build_setup  # noqa: PLC0415
         from harness.runner.check import check_setup  # noqa: PLC0415

@@ -37,7 +37,8 @@ NONZEROS = 30
 SPARSITIES = (10, 100, 1_000, 10_000, 100_000)  # features for each nonzero of a row
 POPULARITIES = {"uniform": "All features equally frequent", "zipf": "A few features in most rows, as in text"}
 SHARINGS = {"shared": ("one model", RED), "replica_per_worker": ("a replica each", BLUE)}
-RUN = (f"problem.synthetic_nonzeros_per_sample={NONZEROS}", "budget.observations=1", "tracking=none", "baseline=none")
+PROBLEM = ("problem=logistic_regression", f"problem.synthetic_nonzeros_per_sample={NONZEROS}")
+RUN = (*PROBLEM, "budget.observations=1", "tracking=none", "baseline=none")
 TIMED_S = 0.2  # the length of a real run, of which starting the threads is then a small part
 SHORT_EPOCHS = 3  # the length of a simulated run, and of the real one that warms up
 Row = dict[str, Any]

@@ -78,7 +78,7 @@ def test_the_first_command_runs_next_to_user_folders_named_like_our_packages(twi
     for name in ("algorithms/__init__", "algorithms/base", "algorithms/hogwild", "experiments/first", "run"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / f"{name}.py").write_text("raise SystemExit('a module of the user')")
-    small = ["budget.epochs=0.1", "baseline=none", "tracking=files"]
+    small = ["problem=logistic_regression", "budget.epochs=0.1", "baseline=none", "tracking=files"]
     done = twinclock.run("run", "--config-dir", ".", "algorithm=hogwild", "hardware=numa2", *small, cwd=tmp_path)
     assert done.returncode == 0 and "real-hogwild-numa2" in done.stdout, done.stderr
 

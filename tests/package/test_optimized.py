@@ -39,6 +39,7 @@ def test_assertions_only_compare_values():
 @pytest.mark.slow
 def test_a_default_gives_way_without_assertions_too(tmp_path):
     words = ["algorithm=pipeline", "hardware=sim_ethernet", "budget.steps=1", "baseline=none", "tracking=none"]
+    words.append("problem=digits_mlp")
     command = [sys.executable, "-O", ROOT / "run.py", *words]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0 and "defaults taken" in done.stdout + done.stderr, done.stderr

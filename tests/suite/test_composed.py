@@ -22,10 +22,10 @@ COMMANDS = {
 @pytest.mark.parametrize("name", COMMANDS)
 def test_the_settings_are_those_that_the_command_records(name: str, tmp_path: Path) -> None:
     words = [*COMMANDS[name].split(), *BRIEF.split(), f"runs_dir={tmp_path}"]
-    done = command(*words)
+    done = command(*words, as_typed=True)
     assert done.returncode == 0, done.stderr
     (manifest,) = tmp_path.glob("*/*/manifest.json")
-    settings = config(*words)
+    settings = config(*words, as_typed=True)
     assert OmegaConf.to_yaml(settings) == manifest.with_name(".hydra").joinpath("config.yaml").read_text()
 
     build_setup(settings)  # here defaults give way

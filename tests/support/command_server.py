@@ -40,7 +40,7 @@ IMPORTED = (
 USUAL_CHOICES = (
     "algorithm=all_reduce hardware=sim_ethernet problem=digits_mlp tracking=files",
     "algorithm=ddp hardware=cpu problem=least_squares tracking=none",
-    "algorithm=hogwild hardware=sim_numa2",
+    "algorithm=hogwild hardware=sim_numa2 problem=logistic_regression",
     "algorithm=sgd hardware=sim_cpu problem=custom",
 )
 PIDFD_OPEN = 434  # the number of Linux's system call

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import pytest
 from patience import PATIENCE_S
+from quick_problem import name_problem
 
 from harness.environment.system import is_linux
 
@@ -28,10 +29,13 @@ NEED_LINUX = r"hardware=torchrun|hardware\.simd=|torch\.distributed\.run|pretend
 _FIRST_ENVIRONMENT = {**os.environ, "PYTHONUNBUFFERED": ""}  # before any test has changed it
 
 
-def command(*arguments, runs_dir=None, **how):
-    """Return the finished process of `python run.py *arguments`, with its output as text."""
+def command(*arguments, runs_dir=None, as_typed=False, **how):
+    """Return the finished process of `python run.py *arguments`, with its output as text.
+
+    Arguments without a problem get a quick one (`quick_problem.py`), unless `as_typed` is true.
+    """
     here = [f"runs_dir={runs_dir}"] if runs_dir else []
-    return module("run", *arguments, *here, **how)
+    return module("run", *(arguments if as_typed else name_problem(arguments)), *here, **how)
 
 
 def module(name, *arguments, **how):

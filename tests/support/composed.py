@@ -1,9 +1,13 @@
-"""Composes and runs setups in the process of a test, as the command does (tests/suite/test_composed.py)."""
+"""Composes and runs setups in the process of a test, as the command does (tests/suite/test_composed.py).
+
+Overrides without a problem get a quick one (`quick_problem.py`), unless `as_typed` is true.
+"""
 
 import functools
 
 from caches import cache_default_data
 from omegaconf import DictConfig, OmegaConf, open_dict
+from quick_problem import name_problem
 
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup
@@ -16,27 +20,28 @@ from harness.settings.invocation import restored
 cache_default_data()
 
 
-def config(*overrides: str) -> DictConfig:
+def config(*overrides: str, as_typed: bool = False) -> DictConfig:
     """Return the configuration of `python run.py *overrides`, and make it that of the current run."""
-    settings = composed(overrides, as_hydra=True).copy()  # Hydra also gives a run a copy without its own section
+    words = overrides if as_typed else name_problem(overrides or ["problem=logistic_regression"])
+    settings = composed(words, as_hydra=True).copy()  # Hydra also gives a run a copy without its own section
     with open_dict(settings):
         del settings["hydra"]
     return settings
 
 
-def unchecked(*overrides: str) -> Setup:
+def unchecked(*overrides: str, as_typed: bool = False) -> Setup:
     """Return the setup of `python run.py *overrides`, whether or not it can be run here."""
-    return build_setup(config(*overrides))
+    return build_setup(config(*overrides, as_typed=as_typed))
 
 
-def checked(*overrides: str) -> tuple[Setup, list[str]]:
+def checked(*overrides: str, as_typed: bool = False) -> tuple[Setup, list[str]]:
     """Return the checked setup of `python run.py *overrides`, and its notes."""
-    return check_setup(unchecked(*overrides))
+    return check_setup(unchecked(*overrides, as_typed=as_typed))
 
 
-def setup(*overrides: str) -> Setup:
+def setup(*overrides: str, as_typed: bool = False) -> Setup:
     """Return the checked setup of `python run.py *overrides`."""
-    return checked(*overrides)[0]
+    return checked(*overrides, as_typed=as_typed)[0]
 
 
 def execution(*overrides: str):

@@ -258,7 +258,8 @@ def test_twins_wait_for_a_calibration_on_a_node(monkeypatch: pytest.MonkeyPatch)
 
 @on_slurm
 def test_a_tuning_keeps_each_real_trial_as_its_job_ends() -> None:
-    settings = ["algorithm=hogwild", "hardware=cpu", "tracking=files", "hydra/launcher=submitit_slurm"]
+    settings = ["algorithm=hogwild", "problem=logistic_regression", "hardware=cpu", "tracking=files"]
+    settings.append("hydra/launcher=submitit_slurm")
     with Python(["-m", "harness.commands.tune", *settings, "hydra.launcher.array_parallelism=1"]) as tuning:
         wait_until(lambda: tuning.poll() is not None or [*Path().glob("runs/tunings/*/trials.jsonl")])
         assert list_queue(), tuning.communicate()
