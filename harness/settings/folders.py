@@ -12,6 +12,7 @@ from harness.environment.working_directory import typed_in
 
 CONF = Path(__file__).parents[2] / "conf"
 SWEEP_FILE = "sweep.json"  # the file with the arguments that started a sweep
+TUNING_FILE = "arguments.json"  # the same for a tuning
 CONFIG_DIR = ("--config-dir", "-cd")  # flags whose value is a folder of the user's own
 GROUPS = (
     "algorithm",

@@ -168,7 +168,12 @@ def rows_of(
 
 def baselines_of(rows: Sequence[Row]) -> list[Row]:
     """Return the sequential runs to tune: one for each problem, machine and optimizer of the rows."""
-    baselines: dict[object, Row] = {}
+    return [baseline for baseline, _ in group_by_baseline(rows)]
+
+
+def group_by_baseline(rows: Sequence[Row]) -> list[tuple[Row, list[Row]]]:
+    """Return each sequential run to tune with the rows that it matches, in the order of their numbers of workers."""
+    groups: dict[object, tuple[Row, list[Row]]] = {}
     for row in sorted(rows, key=lambda row: row.setup.num_workers):
         sequential = make_matching_baseline(row.setup)
         kind = (  # what tells baselines apart; the rate and the batch size are left out, since they are tuned
@@ -177,11 +182,13 @@ def baselines_of(rows: Sequence[Row]) -> list[Row]:
             why_length_matters(sequential) and sequential.epochs,  # the epochs, but only if they affect the steps
         )
         key = row.contest, repr(kind), repr(describe_hardware(sequential))
-        if key not in baselines:
+        if key not in groups:
             case = replace(row.case, is_sequential=True)
             cheap = _find_cheapest_case(case, row.setup) if sequential.problem.kernel is None else case
-            baselines[key] = Row(case, cheap, row.setup, row.varied, pose_baseline_question(row.setup, case, cheap))
-    return list(baselines.values())
+            groups[key] = Row(case, cheap, row.setup, row.varied, pose_baseline_question(row.setup, case, cheap)), []
+        _, matched = groups[key]
+        matched.append(row)
+    return list(groups.values())
 
 
 def _expand_settings(settings: Sequence[str]) -> list[list[str]]:
@@ -190,6 +197,8 @@ def _expand_settings(settings: Sequence[str]) -> list[list[str]]:
         key, _, value = setting.partition("=")
         rule = "must be left out, since a tuning chooses its own baseline and the length of its runs, without faults"
         require(not setting.lstrip("+").startswith(_NOT_FOR_TUNING), key, rule, value)
+        rule = "must be left out, since a tuning minimises the time to the target; target.metric chooses its metric"
+        require(key.lstrip("+") != "objective" or value == "target/time_s", key, rule, value)
     try:
         expanded = combinations([quoted(setting) for setting in settings])
     except MISTAKES as error:

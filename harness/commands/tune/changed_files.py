@@ -5,14 +5,13 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from harness.commands.tune.cases import Row
-from harness.commands.tune.folder import ARGUMENTS
 from harness.commands.tune.journal import Journal
 from harness.errors import UserError
 from harness.records.changed_files import FileChanges
 from harness.records.dependencies import write_stamps
 from harness.records.record import Record
 from harness.runner.input_files import collect_dependencies, name_files
-from harness.settings.folders import shown
+from harness.settings.folders import TUNING_FILE, shown
 
 
 def check_files(rows: Sequence[Row], folder: Path) -> list[str]:
@@ -27,7 +26,7 @@ def check_files(rows: Sequence[Row], folder: Path) -> list[str]:
             stamps |= collect_dependencies(row.setup).list_stamps()
         write_stamps(Record(folder), stamps)
         return []
-    content = json.loads((folder / ARGUMENTS).read_text(encoding="utf-8"))
+    content = json.loads((folder / TUNING_FILE).read_text(encoding="utf-8"))
     changed = FileChanges(Path(rows[0].setup.settings.runs_dir)).find(folder, content)
     edited = [file for file in changed if file.is_edited]
     if edited:

@@ -174,18 +174,16 @@ def _run_study(
     slurm_overrides = select_slurm_overrides(options.settings)
 
     def search(rows: Sequence[Row]) -> Search[list[Answered]]:
-        winners = yield from study(
-            rows, options.seeds, folder / "runs", progress.say, forecast, journal.find_first_rate
-        )
+        winners = yield from study(rows, options.seeds, folder / "runs", progress.say, forecast, journal)
         contests = [Contest(group, slurm_overrides) for group in grouped(winners, lambda winner: winner.row.contest)]
         fits = yield from together([scalings(contest) for contest in contests])
         return list(zip(contests, fits, strict=True))
 
     cores = sorted(allowed_cpus())
     on_gpu = any(needs_devices(row.case.config()) for row in rows if not row.case.is_real)
-    of_launcher = [setting for setting in options.settings if of_hydra(setting)]
+    of_launcher, num_jobs = pool.read_hydra_settings(list(filter(of_hydra, options.settings)))
     with (
-        pool.processes(1 if cluster else options.jobs or count_usable_cores(), cores, on_gpu) as local_pool,
+        pool.processes(1 if cluster else options.jobs or num_jobs or count_usable_cores(), cores, on_gpu) as local_pool,
         progress.phase("tuning", None, "expected trials", "") as update,
     ):
 
@@ -199,7 +197,7 @@ def _run_study(
             most_gpus = int(on_gpu or keeps_devices()), None  # in the same order; None takes the launcher's GPUs
             pools = [partial(cluster.run_trials, folder / "jobs", most) for most in most_gpus]
         run = partial(_run_trials, journal=journal, pools=pools, forecast=forecast, show_progress=show_progress)
-        rows = driven(take_targets(rows, progress.say, journal.find_first_rate), run)
+        rows = driven(take_targets(rows, progress.say, journal), run)
         answers = driven(search(rows), partial(_answer_trials, journal=journal, repeats=Repeats(rows), run=run))
         show_progress()  # a resumed tuning may have run no trial
     for contest, _ in answers:
@@ -222,8 +220,13 @@ def _answer_trials(
             results[trial] = result
             repeats.add(trial, result)
         pending = repeats.choose_new([trial for trial in trials if trial not in results])
-    answers = [results.get(trial) or repeats.find_result(trial) for trial in trials]
-    return [answer for answer in answers if answer is not None]
+    for trial in trials:
+        if trial not in results:
+            shared = repeats.find_result(trial)
+            assert shared is not None
+            results[trial] = shared
+            journal.add(trial, shared)  # a resume reads from the journal which rates a row has tried
+    return [results[trial] for trial in trials]
 
 
 def _run_trials(

@@ -11,9 +11,8 @@ from harness.records.canonical import to_json
 from harness.records.migrations import formats
 from harness.records.migrations.tunings import migrate_tuning_
 from harness.records.places import places_entry
-from harness.settings.folders import CONF, folders
+from harness.settings.folders import CONF, TUNING_FILE, folders
 
-ARGUMENTS = "arguments.json"
 MAY_CHANGE = ("runs_dir=", "hydra/", "hydra.")  # the overrides that may be added to `resume=`
 
 
@@ -34,7 +33,7 @@ def begin(runs_dir: Path, arguments: Sequence[str], default_problems: Mapping[st
         content |= {mixed_loss.KEY: mixed_loss.AVERAGED, "default_problems": dict(default_problems or {})}
         _built_in, *users_config_folders = folders(arguments)
         content |= places_entry(folder, users_config_folders, possible_paths)
-        (folder / ARGUMENTS).write_text(to_json(content, indent=2) + "\n", encoding="utf-8")
+        (folder / TUNING_FILE).write_text(to_json(content, indent=2) + "\n", encoding="utf-8")
     except OSError as error:
         raise UserError(unwritable(folder, error)) from error
     return folder
@@ -46,7 +45,7 @@ def read_arguments(folder: Path) -> dict[str, Any]:
     Raises:
         UserError: if that file is damaged, or has a newer format.
     """
-    content = formats.read_command_file(folder / ARGUMENTS, formats.TUNING_FORMAT)
+    content = formats.read_command_file(folder / TUNING_FILE, formats.TUNING_FORMAT)
     migrate_tuning_(content, [file.stem for file in (CONF / "algorithm").glob("*.yaml")])
     return content
 
@@ -69,9 +68,9 @@ def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:
     runs_dir = runs_dirs[-1] if runs_dirs else "runs"
     newest = max((Path(runs_dir).expanduser() / "tunings").glob("*"), default=Path(runs_dir))
     folder = newest if name == "last" else Path(name).expanduser()
-    if (folder / ARGUMENTS).is_file():
+    if (folder / TUNING_FILE).is_file():
         read_arguments(folder)  # this refuses a damaged or newer file
-    if (command := SavedCommand.read(folder, ARGUMENTS)) is None:
+    if (command := SavedCommand.read(folder, TUNING_FILE)) is None:
         raise UserError(f"resume={name} must name a tuning, such as runs/tunings/<time>: {folder} is none")
     for word in list_changed_overrides(command.arguments, rest):
         is_allowed = word.startswith(MAY_CHANGE)

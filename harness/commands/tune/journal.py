@@ -1,21 +1,19 @@
 """The results of a tuning's trials so far.
 
 A search depends only on the results that it is sent. So a resumed search starts again, and looks up its finished trials
-here. It keeps its first rate, even if the default has changed.
+here. Since the searches change between releases, `decided.py` reads what a tuning need not search for again.
 """
 
 import json
 import math
 import os
 import re
-from collections.abc import Callable
 from dataclasses import asdict, fields, replace
 from pathlib import Path
-from statistics import median_low
 from typing import Any
 
 from harness.commands.tune.cases import Case
-from harness.commands.tune.folder import ARGUMENTS, MAY_CHANGE, read_arguments
+from harness.commands.tune.folder import MAY_CHANGE, read_arguments
 from harness.environment.json_lines import append_line, read_lines
 from harness.errors import UserError, unwritable
 from harness.records import mixed_loss
@@ -23,12 +21,11 @@ from harness.records.canonical import to_json
 from harness.records.dependencies import WrittenFiles
 from harness.records.record import Record
 from harness.settings.arguments import of_hydra, read_setting_key
+from harness.settings.folders import TUNING_FILE
 from harness.settings.saved_command import SavedCommand
-from harness.tuning.trials import RATE, Result, Search, Trial
+from harness.tuning.trials import Result, Trial
 
 TRIALS = "trials.jsonl"
-
-type FindFirstRate = Callable[[float, Callable[[float], Search[Any]]], float]  # see `Journal.find_first_rate`
 
 
 class Journal:
@@ -40,20 +37,42 @@ class Journal:
 
     def __init__(self, folder: Path) -> None:
         self._path = folder / TRIALS
-        self._command = SavedCommand.read(folder, ARGUMENTS)  # the command that began the tuning, if it was saved
+        self._command = SavedCommand.read(folder, TUNING_FILE)  # the command that began the tuning, if it was saved
         self._saved = read_arguments(folder) if self._command else {}
         self._results: dict[Trial, Result] = {}  # in the order in which the trials have ended
+        self._by_training: dict[Trial, list[Result]] = {}  # the same results, by their trials without a length
+        self._without_folder: list[Trial] = []  # the trials whose run folders are gone
         for trial, result in read_lines(self._path, _parse_line).entries:
             record = self._find_record(trial, result.record) if result.record else ""
-            if record is not None:
-                self._results[self._make_key(trial)] = replace(result, record=record)
+            if record is None:
+                self._without_folder.append(self._make_key(trial))
+            else:
+                self._remember(self._make_key(trial), replace(result, record=record))
 
     def __len__(self) -> int:
         return len(self._results)
 
     def get(self, trial: Trial) -> Result | None:
-        """Return the result of a trial, or None if it has not run."""
-        return self._results.get(self._make_key(self._restore_paths(trial)))
+        """Return the result of a trial, or that of a trial with another length to which it would add nothing."""
+        key = self._make_key(self._restore_paths(trial))
+        if key in self._results:
+            return self._results[key]
+        for result in self._by_training.get(replace(key, stop_epochs=0.0), []):
+            has_held_target = result.reached and not result.is_cut_short
+            has_run_as_long = result.left < math.inf and result.spent_epochs >= trial.stop_epochs
+            if has_held_target or has_run_as_long:
+                return result
+        return None
+
+    def identify(self, case: Case) -> Case:
+        """Return a case in the form in which `list_trials` has it."""
+        key = self._make_key(self._restore_paths(Trial(case, (), 0, 0.0)))
+        assert isinstance(key.case, Case)
+        return key.case
+
+    def list_trials(self) -> list[tuple[Trial, Result | None]]:
+        """Return all trials that have ended. One whose run folder is gone has no result."""
+        return [*self._results.items(), *((trial, None) for trial in self._without_folder)]
 
     def find_final_run(self, case: Case) -> tuple[Trial, Path] | None:
         """Return a trial of a row's case that has left a record, and its folder; None if there is none."""
@@ -70,40 +89,6 @@ class Journal:
                 return trial, Path(result.record)
         return None
 
-    def find_first_rate(self, default: float, search_from: Callable[[float], Search[Any]]) -> float:
-        """Return the learning rate at which a search has begun, or `default` if the journal shows no other.
-
-        A search begins with trials around its first rate, so these are the earliest ones of their kind.
-        """
-
-        def list_first_rates(rate: float) -> set[float]:
-            return {dict(trial.settings)[RATE] for trial in next(search_from(rate))}
-
-        expected = list_first_rates(default)
-        rates = self._list_rates_like(next(search_from(default))[0])
-        num_known = len(expected.intersection(rates))
-        earliest = rates[: len(expected)]
-        if not rates or (num_known and expected.issuperset(rates[:num_known])):
-            return default
-        middle = median_low(earliest)
-        return middle if list_first_rates(middle) == set(earliest) else default
-
-    def _list_rates_like(self, trial: Trial) -> list[float]:
-        """Return the rates of the trials that differ from one only in their rate, in the order of their ends."""
-        key = self._make_key(self._restore_paths(trial))
-        assert isinstance(key.case, Case)
-        same_case = []
-        twins = []  # a row on one worker and its baseline share their trials; see `repeats.py`
-        for other in self._results:
-            if (other.seed, other.stop_epochs) != (key.seed, key.stop_epochs) or not isinstance(other.case, Case):
-                continue
-            rate = dict(other.settings)[RATE]
-            if other.case == key.case and dict(other.settings) == dict(key.settings) | {RATE: rate}:
-                same_case.append(rate)
-            elif other.case == replace(key.case, is_sequential=not key.case.is_sequential):
-                twins.append(rate)
-        return same_case or twins
-
     def keep_definition(self, trial: Trial) -> Trial:
         """Return a trial that evaluates a loss which mixes means and sums as this tuning began: averaged, or pooled."""
         if self._command is None or not isinstance(trial.case, Case):
@@ -117,13 +102,17 @@ class Journal:
             UserError: if the file cannot be written.
         """
         trial = self._restore_paths(trial)
-        self._results[self._make_key(trial)] = result
+        self._remember(self._make_key(trial), result)
         try:
             append_line(self._path, to_json({**asdict(trial), "result": asdict(result)}))
         except OSError as error:
             raise UserError(unwritable(self._path, error)) from error
         # Note any data files that the trial has written, so that a resume does not take them for the user's edits.
         WrittenFiles(Record(self._path.parent)).mark()
+
+    def _remember(self, key: Trial, result: Result) -> None:
+        self._results[key] = result
+        self._by_training.setdefault(replace(key, stop_epochs=0.0), []).append(result)
 
     def _restore_paths(self, trial: Trial) -> Trial:
         """Return a trial with the paths that the tuning began with, so that it is recognised after a project's move."""

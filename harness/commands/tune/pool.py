@@ -19,12 +19,15 @@ from omegaconf import DictConfig, open_dict, read_write
 from harness.commands.job_server import start_job_server
 from harness.commands.tune.executing import run_trial
 from harness.environment.process_pool import ProcessPool
-from harness.errors import UserError
+from harness.environment.sizes import PROCESSES, check_on_cores
+from harness.errors import UserError, require
+from harness.settings.arguments import read_setting_key
 from harness.settings.folders import CONF
 from harness.settings.mistakes import MISTAKES, sentence
 from harness.tuning.trials import Result, Trial
 
 Pool = Callable[[Sequence[Trial]], Iterator[tuple[Trial, Result]]]  # yields trials as they end
+JOBS = "hydra.sweeper.n_jobs"
 _DIED = "a process of the tuning {}: if memory has run out, resume it with --jobs 1"
 
 
@@ -51,6 +54,23 @@ def _run_on_one_thread(trial: Trial) -> Result:
     return run_trial(trial)
 
 
+def read_hydra_settings(overrides: Sequence[str]) -> tuple[list[str], int | None]:
+    """Return the overrides of Hydra's section that need its launcher, and the value of `hydra.sweeper.n_jobs`.
+
+    Raises:
+        UserError: if Hydra refuses the overrides.
+    """
+    if not overrides:
+        return [], None
+    _, config = compose_launcher(overrides)
+    num_jobs = config.hydra.sweeper.get("n_jobs")
+    of_launcher = [override for override in overrides if read_setting_key(override) != JOBS]
+    if num_jobs is not None:
+        require(isinstance(num_jobs, int) and num_jobs >= 1, JOBS, "must be a whole number from 1, or null", num_jobs)
+        check_on_cores(PROCESSES, num_jobs, JOBS, "lower it")
+    return of_launcher, num_jobs
+
+
 def launcher(overrides: Sequence[str], folder: Path) -> Pool:
     """Return a pool that gives each trial to a launcher of Hydra as a job.
 
@@ -63,7 +83,21 @@ def launcher(overrides: Sequence[str], folder: Path) -> Pool:
     """
     loader, config = compose_launcher(overrides)
 
+    # A launcher returns no result before its last job has ended, so an interrupt leaves the others only in files.
+    saved: dict[Trial, Result] = dict(pickle.loads(file.read_bytes()) for file in folder.glob("*/result-*.pickle"))
+
     def run(trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
+        missing = []
+        for trial in trials:
+            result = saved.get(trial)
+            if result is not None and (not result.record or Path(result.record, "summary.json").exists()):
+                yield trial, result
+            else:
+                missing.append(trial)
+        if missing:
+            yield from launch(missing)
+
+    def launch(trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
         """Launch a job for each trial. The trials are pickled into one file, and a job gets only its trial's index."""
         folder.mkdir(exist_ok=True)
         batch_folder = Path(mkdtemp(dir=folder)).absolute()
@@ -92,4 +126,9 @@ def compose_launcher(overrides: Sequence[str]) -> tuple[ConfigLoaderImpl, DictCo
 
 
 def _run_job(path: Path, config: DictConfig) -> Result:
-    return run_trial(pickle.loads(path.read_bytes())[config.trial])
+    trial = pickle.loads(path.read_bytes())[config.trial]
+    result = run_trial(trial)
+    unfinished = path.with_name(f"unfinished-{config.trial}")
+    unfinished.write_bytes(pickle.dumps((trial, result)))
+    unfinished.replace(path.with_name(f"result-{config.trial}.pickle"))
+    return result

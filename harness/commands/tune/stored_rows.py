@@ -1,7 +1,6 @@
 """Gives the rows of a resumed tuning the problem and the settings that they had, whichever defaults have changed since.
 
-A row takes its settings from its own finished run, as a job of a sweep takes them from its sibling. Its search keeps
-its first rate through the journal.
+A row takes its settings from its own finished run, as a job of a sweep takes them from its sibling.
 """
 
 from collections.abc import Sequence

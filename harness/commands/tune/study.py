@@ -11,17 +11,17 @@ other seeds. That happens at most twice.
 import math
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from itertools import count, groupby
 from pathlib import Path
 
 from harness.commands.tune.cases import Row, baselines_of
+from harness.commands.tune.decided import Choice, find_choice
 from harness.commands.tune.executing import as_overrides
 from harness.commands.tune.forecast import Forecast
-from harness.commands.tune.journal import FindFirstRate
+from harness.commands.tune.journal import Journal
 from harness.runner.baselines.tuned import RESERVE
 from harness.tuning.learning_rate import point_of, rate_at
-from harness.tuning.settings import Question, Tuned, tuned
+from harness.tuning.settings import Tuned, tuned
 from harness.tuning.trials import RATE, Result, Search, Settings, Trial, together
 
 RETREATS = 2  # the most times that a winner's learning rate is lowered because a fresh seed has missed the target
@@ -50,7 +50,7 @@ def study(
     folder: Path,
     say: Callable[[str], None],
     forecast: Forecast,
-    find_first_rate: FindFirstRate,
+    journal: Journal,
 ) -> Search[list[Winner]]:
     """Search for the winner of each row, and for the best baseline of each problem and clock.
 
@@ -59,9 +59,13 @@ def study(
         folder: the folder for the records of the final runs.
         forecast: is told which searches there are, and when each has finished.
     """
-    all_series = grouped(rows, lambda row: row.series)
+    baselines = baselines_of(rows)
+    choices = list(filter(None, (find_choice(journal, row, folder) for row in [*baselines, *rows])))
+    decided_contests = {choice.row.contest for choice in choices if choice.row.case.is_sequential}
+    open_rows = [row for row in rows if not any(row is choice.row for choice in choices)]
+    all_series = grouped(open_rows, lambda row: row.series)
     chains = [sorted(series, key=lambda row: row.setup.num_workers) for series in all_series]
-    chains += [[row] for row in baselines_of(rows)]
+    chains += [[row] for row in baselines if row.contest not in decided_contests]
     numbers = count(1)
     total = sum(map(len, chains))
     forecast.plan(chains, final_runs=seeds * (len(rows) + len({row.contest for row in rows})))
@@ -71,16 +75,16 @@ def study(
         settings = " ".join(as_overrides(best.settings)) if best.time_s < math.inf else "no trial has won"
         say(f"tuned {next(numbers)} of {total}: {row}, {settings}")
 
-    searches = [_tune_in_turn(chain, report, find_first_rate) for chain in chains]
-    tuned_chains = yield from together(searches)  # a `Search` yields lists of trials, and is sent their results
-    tuned_rows = [pair for chain in tuned_chains for pair in chain]
+    for chain in (yield from together([_tune_in_turn(chain, report) for chain in chains])):
+        choices += chain
     # Only the fastest baseline of each contest runs with fresh seeds.
-    baselines = [(row, best) for row, best in tuned_rows if row.case.is_sequential]
-    by_contest = grouped(baselines, lambda pair: pair[0].contest)
-    finalists = [min(rivals, key=lambda pair: pair[1].time_s) for rivals in by_contest]
-    finalists += [(row, best) for row, best in tuned_rows if not row.case.is_sequential]
+    by_contest = grouped(
+        [choice for choice in choices if choice.row.case.is_sequential], lambda choice: choice.row.contest
+    )
+    finalists = [min(rivals, key=lambda choice: choice.tuned.time_s) for rivals in by_contest]
+    finalists += [choice for choice in choices if not choice.row.case.is_sequential]
     say(f"running each winner with {seeds} fresh seed{'s' if seeds > 1 else ''}")
-    return (yield from together([_run_fresh_seeds(row, best, seeds, folder, say) for row, best in finalists]))
+    return (yield from together([_run_fresh_seeds(choice, seeds, folder, say) for choice in finalists]))
 
 
 def grouped[Item](items: Iterable[Item], key: Callable[[Item], tuple]) -> list[list[Item]]:
@@ -88,33 +92,27 @@ def grouped[Item](items: Iterable[Item], key: Callable[[Item], tuple]) -> list[l
     return [list(group) for _, group in groupby(sorted(items, key=key), key)]
 
 
-def _tune_in_turn(
-    rows: Sequence[Row], report: Callable[[Row, Tuned], None], find_first_rate: FindFirstRate
-) -> Search[list[tuple[Row, Tuned]]]:
+def _tune_in_turn(rows: Sequence[Row], report: Callable[[Row, Tuned], None]) -> Search[list[Choice]]:
     """Tune rows one after the other; each search starts at the best learning rate of the row with fewer workers."""
-    tuned_rows: list[tuple[Row, Tuned]] = []
+    choices: list[Choice] = []
     for row in rows:
-        rate = find_first_rate(row.question.rate, partial(_tune_from, row.question))
-        best = yield from tuned(replace(row.question, rate=rate), tuned_rows[-1][1] if tuned_rows else None)
-        tuned_rows.append((row, best))
+        best = yield from tuned(row.question, choices[-1].tuned if choices else None)
+        choices.append(Choice(row, best, float(f"{RESERVE * best.best.epochs:.3g}")))
         report(row, best)
-    return tuned_rows
+    return choices
 
 
-def _tune_from(question: Question, rate: float) -> Search[Tuned]:
-    return tuned(replace(question, rate=rate))
-
-
-def _run_fresh_seeds(row: Row, best: Tuned, num_seeds: int, folder: Path, say: Callable[[str], None]) -> Search[Winner]:
+def _run_fresh_seeds(choice: Choice, num_seeds: int, folder: Path, say: Callable[[str], None]) -> Search[Winner]:
     """Run a row's best settings with fresh seeds. After a miss, retreat to the next lower rate of the search's grid."""
+    row = choice.row
+    best = choice.tuned
     if best.time_s == math.inf:
         return Winner(row, best, best.settings, {})
     case = replace(row.case, folder=str(folder.absolute()))
-    stop_epochs = float(f"{RESERVE * best.best.epochs:.3g}")
     for retreat in range(RETREATS + 1):
         settings = (*best.others, (RATE, rate_at(point_of(best.best.rate) - retreat)))
         seeds = [row.setup.settings.seed + OTHER_SEEDS * retreat + number for number in range(num_seeds)]
-        results = yield [Trial(case, settings, seed, stop_epochs) for seed in seeds]
+        results = yield [Trial(case, settings, seed, choice.stop_epochs) for seed in seeds]
         is_refused = any(result.is_refused for result in results)
         if is_refused or all(result.reached for result in results):
             break

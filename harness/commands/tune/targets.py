@@ -1,15 +1,15 @@
 """Gives the rows of a tuning a target if they have none. `harness/tuning/level.py` has the rule.
 
-The target follows from trials, which the journal stores like all others. So a resumed tuning has the same one.
+A resumed tuning keeps the target that the trials in its journal have had.
 """
 
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import partial
 
 from harness.commands.tune.cases import Row, baselines_of
-from harness.commands.tune.journal import FindFirstRate
+from harness.commands.tune.decided import find_taken_learning
+from harness.commands.tune.journal import Journal
 from harness.runner.baselines.taken_target import count_budget_epochs, set_target
 from harness.runner.baselines.trials import MOST_EPOCHS, stop_at_target
 from harness.runner.baselines.tuned import ROOM
@@ -19,7 +19,7 @@ from harness.tuning.level import Learning, find_best_learning
 from harness.tuning.trials import Search, together
 
 
-def take_targets(rows: Sequence[Row], say: Callable[[str], None], find_first_rate: FindFirstRate) -> Search[list[Row]]:
+def take_targets(rows: Sequence[Row], say: Callable[[str], None], journal: Journal) -> Search[list[Row]]:
     """Search for the targets that rows lack, and return all rows with a target.
 
     The rows of one problem and metric share a target on both clocks. If they have several baselines, as for several
@@ -28,19 +28,12 @@ def take_targets(rows: Sequence[Row], say: Callable[[str], None], find_first_rat
     Raises:
         UserError: if sequential training does not improve the target's metric.
     """
-    baselines = baselines_of([row for row in rows if row.setup.settings.target.level is None])
-    searches = []
-    for row in baselines:
-        epochs = count_budget_epochs(row.setup)
-        search_from = partial(find_best_learning, row.cheap, row.setup.settings.target, epochs=epochs)
-        searches.append(search_from(find_first_rate(row.question.rate, search_from)))
-    learnings = yield from together(searches)
-
-    easiest: dict[tuple[str, str, bool], Learning] = {}
-    for row, learning in zip(baselines, learnings, strict=True):
-        task = _identify_task(row)
-        choose = min if row.setup.settings.target.rises else max
-        easiest[task] = choose(easiest.get(task, learning), learning, key=lambda learning: learning.level)
+    rows_by_task: dict[tuple[str, str, bool], list[Row]] = {}
+    for row in rows:
+        if row.setup.settings.target.level is None:
+            rows_by_task.setdefault(_identify_task(row), []).append(row)
+    learnings = yield from together([_find_easiest_learning(sharing, journal) for sharing in rows_by_task.values()])
+    easiest = dict(zip(rows_by_task, learnings, strict=True))
 
     completed = []
     notes = []
@@ -55,6 +48,20 @@ def take_targets(rows: Sequence[Row], say: Callable[[str], None], find_first_rat
     for note in dict.fromkeys(notes):
         say(note)
     return completed
+
+
+def _find_easiest_learning(rows: Sequence[Row], journal: Journal) -> Search[Learning]:
+    """Search for the sequential run from which some rows take their common target, unless the journal shows it."""
+    taken = find_taken_learning(journal, rows)
+    if taken is not None:
+        return taken
+    target = rows[0].setup.settings.target
+    searches = []
+    for row in baselines_of(rows):
+        searches.append(find_best_learning(row.cheap, target, row.question.rate, count_budget_epochs(row.setup)))
+    learnings = yield from together(searches)
+    choose = min if target.rises else max
+    return choose(learnings, key=lambda learning: learning.level)
 
 
 def _identify_task(row: Row) -> tuple[str, str, bool]:

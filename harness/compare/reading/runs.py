@@ -1,7 +1,7 @@
 """Finds runs on disk and reads them; nothing is written.
 
 A folder with a `manifest.json` is a run. Other folders are searched for runs, at any depth, except for hidden ones and
-two that every `runs_dir` has: `wandb`, and `baselines` unless the user names it.
+two that every `runs_dir` has: `wandb`, and `baselines` unless the user names it. A tuning's folder `jobs` has no runs.
 """
 
 import glob
@@ -21,7 +21,7 @@ from harness.compare.reading.versions import number_versions
 from harness.errors import UserError
 from harness.records.class_defaults import complete_settings
 from harness.records.record import Record
-from harness.settings.folders import SWEEP_FILE
+from harness.settings.folders import SWEEP_FILE, TUNING_FILE
 from harness.terminal.commands import typed
 
 SEARCHED_IF_NAMED = ("baselines", "wandb")
@@ -122,6 +122,8 @@ def _find_run_folders(directory: Path) -> Iterator[Path]:
             yield Path(folder)
         elif SWEEP_FILE in files and count_unsubmitted(Path(folder)):
             yield Path(folder)
+        if TUNING_FILE in files and "jobs" in subfolders:
+            subfolders.remove("jobs")
         searched = [name for name in subfolders if not name.startswith(".") and name not in SEARCHED_IF_NAMED]
         subfolders[:] = sorted(searched, key=_split_numbers)
 

@@ -1,50 +1,71 @@
-"""A resumed tuning keeps its first rate and its problem, whichever defaults have changed since."""
+"""A resumed tuning keeps its target, its winners and its problem, whichever defaults and searches have changed."""
 
 import json
+from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 import pytest
 from commands import module
 
+from harness.commands.tune import pool
 from harness.commands.tune.cases import Case
 from harness.commands.tune.journal import TRIALS, Journal
-from harness.target import Target
-from harness.tuning.learning_rate import RateSearch
-from harness.tuning.level import find_best_learning
-from harness.tuning.trials import Result
+from harness.compare.reading.runs import read_runs
+from harness.tuning.trials import RATE, Result, Trial
 
-CASE = Case(("algorithm=ddp",), None)
-SEARCHES = {
-    "rate": lambda rate: RateSearch(CASE, ()).run(rate, 1.0, is_near=False),
-    "target": partial(find_best_learning, CASE, Target(None), epochs=1.0),
-}
+TRIAL = Trial(Case(("algorithm=ddp",), None), ((RATE, 0.5),), seed=3, stop_epochs=2.0)
 
 
-@pytest.mark.parametrize("default", [0.25, 1.0, 0.0625, 64.0])
-@pytest.mark.parametrize("search", SEARCHES)
-def test_a_search_begins_where_it_began_before(tmp_path, search, default):
-    search_from = SEARCHES[search]
+@pytest.mark.parametrize(
+    ("result", "answered"),
+    [
+        (Result(epochs=1.0, left=0.0, spent_epochs=1.5), [1.0, 4.0]),
+        (Result(epochs=1.9, left=0.0, spent_epochs=2.0, is_cut_short=True), [1.0]),
+        (Result(left=0.5, spent_epochs=2.0), [1.0]),
+        (Result(initial=2.0, halfway=1.0), []),
+    ],
+)
+def test_a_trial_answers_one_with_another_length_that_would_add_nothing(tmp_path, result, answered):
+    Journal(tmp_path).add(TRIAL, result)
     journal = Journal(tmp_path)
-    assert journal.find_first_rate(default, search_from) == default
-    for rate in (0.25, 1.0):  # the search has moved on to higher rates
-        for trial in reversed(next(search_from(rate))):
-            if journal.get(trial) is None:
-                journal.add(trial, Result())
-    assert Journal(tmp_path).find_first_rate(default, search_from) == 0.25
+    assert [epochs for epochs in (1.0, 4.0) if journal.get(replace(TRIAL, stop_epochs=epochs))] == answered
+
+
+def test_the_finished_jobs_of_an_interrupted_launcher_run_once_and_are_no_runs(tmp_path, monkeypatch):
+    seeds = []
+
+    def run_trial(trial):
+        seeds.append(trial.seed)
+        if len(seeds) == 2:
+            raise KeyboardInterrupt
+        return Result(epochs=trial.seed)
+
+    monkeypatch.setattr(pool, "run_trial", run_trial)
+    trials = [replace(TRIAL, seed=seed) for seed in (1, 2)]
+    launch = partial(pool.launcher, ["hydra/launcher=basic", "hydra.job.chdir=false"], tmp_path / "jobs")
+    with pytest.raises(KeyboardInterrupt):
+        list(launch()(trials))
+    assert [result.epochs for _, result in launch()(trials)] == [1, 2] and seeds == [1, 2, 2]
+    (tmp_path / "arguments.json").write_text("{}")
+    assert [skipped.directory for skipped in read_runs([tmp_path])[1]] == [Path(tmp_path)]
 
 
 @pytest.mark.slow(all_cases=True)
 @pytest.mark.parametrize("target", ["1.5", "null"])
-def test_a_tuning_with_other_defaults_resumes_without_a_new_trial(tmp_path, target):
+def test_a_tuning_with_other_defaults_and_searches_resumes_without_a_new_trial(tmp_path, target):
     defaults = ["problem=digits_mlp", "problem.minibatch_learning_rate=0.004", "problem.minibatch_size=24"]
     typed = ["algorithm=all_reduce", "hardware=sim_ethernet", "hardware/compute=fixed", "hardware.num_workers=1,2"]
     typed += ["problem.hidden_sizes=[8]", f"target.loss={target}", "budget.epochs=2", "tracking=files"]
     tune = partial(module, "harness.commands.tune", "--seeds", "1", "--jobs", "1", cwd=tmp_path)
-    assert tune(*typed, *defaults).returncode == 0
+    first = tune(*typed, *defaults)
+    assert first.returncode == 0, first.stderr
     (folder,) = tmp_path.glob("runs/tunings/*")
     entries = [json.loads(line) for line in (folder / TRIALS).read_text().splitlines()]
     for entry in entries:
         entry["case"]["overrides"] = [word for word in entry["case"]["overrides"] if word not in defaults]
+        if not (entry["case"]["folder"] or entry["case"]["steps"]):  # no search asks for these trials
+            entry["seed"] += 7
     (folder / TRIALS).write_text("".join(json.dumps(entry) + "\n" for entry in entries))
     beginning = json.loads((folder / "arguments.json").read_text())
     beginning["arguments"] = [word for word in beginning["arguments"] if word not in defaults]
@@ -53,3 +74,4 @@ def test_a_tuning_with_other_defaults_resumes_without_a_new_trial(tmp_path, targ
     done = tune("resume=last")
     assert done.returncode == 0, done.stderr
     assert (folder / TRIALS).read_text() == trials and "problem=digits_mlp" in done.stdout
+    assert first.stdout.split("ranking of")[1].splitlines()[:3] == done.stdout.split("ranking of")[1].splitlines()[:3]

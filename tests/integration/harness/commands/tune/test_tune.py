@@ -125,10 +125,11 @@ def test_the_printed_command_repeats_the_first_run_with_the_tuned_baseline(tunin
 def test_a_resumed_tuning_runs_only_the_trials_that_it_lacks(tmp_path):
     _, entries = tune(tmp_path, *SMALL[:-1], "hardware/compute=fixed", "--seeds=1", "--jobs=1")
     (path,) = tmp_path.glob("runs/tunings/*/trials.jsonl")
-    first, *rest = path.read_text().splitlines(keepends=True)
-    path.write_text("".join(rest) + first[:20])
-    assert tune(tmp_path, "resume=last")[1] == entries
-    assert len(path.read_text().splitlines()) == len(rest) + 2
+    *earlier, last = path.read_text().splitlines(keepends=True)  # the last one is a run with a fresh seed
+    path.write_text("".join(earlier) + last[:20])
+    (entry,) = tune(tmp_path, "resume=last")[1]
+    assert (entry["tuned"], entry["speedup"]) == (entries[0]["tuned"], entries[0]["speedup"])
+    assert len(path.read_text().splitlines()) == len(earlier) + 2
 
 
 @pytest.mark.slow
@@ -147,6 +148,7 @@ def test_synchronous_algorithms_share_their_trials_among_machines_and_asynchrono
     [
         (["seed=0,1"], [], "seed must have one value, got 2: use --seeds N"),
         (["algorithm=ensemble"], [], "algorithm=ensemble trains no model, or several"),
+        (["objective=eval/loss"], [], "objective must be left out"),
         (["baseline=none"], [], "baseline must be left out"),
         ([], ["algorithm.period"], "--tune algorithm.period is no setting of these algorithms"),
         ([], ["algorithm.max_grad_norm"], "algorithm.max_grad_norm must be a number above 0"),

@@ -71,7 +71,6 @@ def test_a_project_that_is_copied_and_then_moved_repeats_no_trial(tmp_path):
     run = ["algorithm=all_reduce", "hardware=sim_ethernet", "hardware.num_workers=2", "tracking=files"]
     first, journal = tune(project, "--config-dir=study", *problem, *run, "--seeds=1", "--jobs=1")
     lines = journal.read_text().splitlines(keepends=True)
-    journal.write_text("".join(lines[1:]))
     for carry, name in ((shutil.copytree, "my copy (2)"), (shutil.move, "moved")):
         project = Path(carry(project, tmp_path / name))
         entry, journal = tune(project, "resume=last")
