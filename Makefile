@@ -2,7 +2,7 @@
 PYTHON ?= python3
 # The Python for which the packages of constraints.txt are pinned.
 PYTHON_VERSION := 3.15
-ARGS ?= experiment=mnist1d algorithm=hogwild hardware=numa2
+ARGS ?= algorithm=hogwild hardware=numa2
 # The build of torch in a new .venv: auto for the one that fits the NVIDIA driver and the GPUs, cpu, cuda, or cu126 etc.
 TORCH = auto
 # The second torch of `make test-slow`.

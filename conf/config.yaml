@@ -3,7 +3,7 @@ defaults:
   - hydra/twinclock
   - algorithm: hogwild
   - hardware: numa2
-  - problem: ${problem_for:${algorithm}}  # logistic_regression, or digits_mlp if the algorithm splits layers (its file says so)
+  - problem: ${problem_for:${algorithm}}  # mnist1d, or logistic_regression if the algorithm or a typed setting needs a native kernel
   - timed_as: null  # a large model whose step times, bytes and memory the run has, while it trains the problem
   - data: partitioned
   - tracking: wandb

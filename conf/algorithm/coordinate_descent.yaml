@@ -1,4 +1,5 @@
 # Primal coordinate descent of smooth linear models on shared margins (Shalev-Shwartz and Tewari, JMLR 2011).
+# default problem: logistic_regression, since coordinate descent needs a linear model
 defaults:
   - schedule: constant
   - _self_

@@ -1,4 +1,5 @@
 # Dual coordinate descent of regularised linear models (Hsieh et al., ICML 2008), shared by workers as PASSCoDe (2015).
+# default problem: logistic_regression, since coordinate descent needs a linear model
 defaults:
   - schedule: constant
   - _self_

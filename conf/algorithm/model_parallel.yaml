@@ -1,5 +1,5 @@
 # Naive model parallelism: a pipeline with one micro-batch, so only one stage computes at a time.
-# default problem: digits_mlp, since a linear model has no layers to split
+# default problem: mnist1d or digits_mlp, since a linear model has no layers to split
 defaults:
   - optimizer: sgd
   - schedule: constant

@@ -1,5 +1,5 @@
 # Asynchronous pipeline: batches follow each other without a flush, weights stashed (PipeDream: Narayanan et al., 2019).
-# default problem: digits_mlp, since a linear model has no layers to split
+# default problem: mnist1d or digits_mlp, since a linear model has no layers to split
 defaults:
   - optimizer: sgd
   - schedule: constant

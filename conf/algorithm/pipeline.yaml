@@ -1,5 +1,5 @@
 # Pipeline parallelism: stages of one model on all workers, a batch in micro-batches (GPipe: Huang et al., 2019).
-# default problem: digits_mlp, since a linear model has no layers to split
+# default problem: mnist1d or digits_mlp, since a linear model has no layers to split
 defaults:
   - pipeline_schedule: one_f_one_b
   - optimizer: sgd

@@ -1,4 +1,5 @@
 # SVRG: variance reduction by periodic full gradients, lock-free or not (Johnson and Zhang, NIPS 2013; KroMagnon).
+# default problem: logistic_regression, since svrg takes single samples, which only a native kernel does quickly
 defaults:
   - schedule: constant
   - _self_

@@ -1,5 +1,5 @@
 # Tensor parallelism: workers shard the layers of one model and process the same batch (Megatron-LM: Shoeybi et al., 2019).
-# default problem: digits_mlp, since a linear model has no layers to split
+# default problem: mnist1d or digits_mlp, since a linear model has no layers to split
 defaults:
   - optimizer: sgd
   - schedule: constant

@@ -1,23 +1,16 @@
 """Measures whether the defaults reach the target of `mnist1d` on 2 to 64 workers, and what `experiment=scaling` gains.
 
     python -m experiments.benchmarks.defaults [table] [scaling] [algorithms=gossip,fsdp] [workers=2,14,64] [seeds=0]
-    python -m experiments.benchmarks.defaults first_runs [algorithms=gossip,fsdp] [hardware=sim_numa2]
+    python -m experiments.benchmarks.defaults first_runs [clocks=real,simulated] [algorithms=gossip,fsdp] [seeds=0,1,2]
 
 `table` has one algorithm of each family that can take 64 workers, and local SGD. A figure is the fraction of the
 default budget after which the target was reached, or null if it was missed; with several seeds, the worst one. The runs
 are simulated. One with 64 workers takes about five minutes. With one seed, all seven algorithms reached the target on
 2, 14 and 64 workers within 45 to 80% of their default budgets.
 
-`first_runs` gives each algorithm's virtual speedup to the target on its default problem, and on the problem that a slow
-run names in `twinclock show`. With seed 0, they are:
-
-    algorithm   hardware       default   other problem
-    hogwild     sim_numa2      0.30      2.1
-    svrg        sim_numa2      0.27      none
-    ddp         sim_ethernet   0.28      1.78
-    ddp         sim_wan        < 0.001   0.008, so runs that are this slow name no other problem
-    pipeline    sim_dgx        0.19      none
-    ddp         sim_dgx        6.7       1.5, so runs on GPUs name no other problem
+`first_runs` types the two words that name an algorithm of each family and its hardware, real and simulated, and the
+seed. Each command has a new `runs_dir`, so its seconds include the imports and the baseline. The
+result has the speedups of the seeds, their median, and the longest command. Kernels are compiled by the first run.
 
 `scaling` gives the virtual speedups of `all_reduce` on 64 workers for the seeds 101 to 103, and their median. The
 recipe was not chosen with these seeds.
@@ -25,13 +18,14 @@ recipe was not chosen with these seeds.
 
 import itertools
 import json
-import math
 import statistics
+import subprocess
 import sys
+import tempfile
+import time
+from pathlib import Path
 
 from experiments.benchmarks.speedups import train_setup
-from harness.runner.advice.better_problem import choose_better_problem
-from harness.runner.baselines.origin import run_key
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup
@@ -42,8 +36,10 @@ USUAL = {
     "algorithms": "all_reduce,local_sgd,hogwild,parameter_server,gossip,federated,fsdp",
     "workers": "2,14,64",
     "seeds": "0",
-    "hardware": "sim_numa2",
+    "clocks": "real,simulated",
 }
+FAMILIES = ["hogwild", "parameter_server", "gossip", "federated", "pipeline", "fsdp"]
+RUN_PY = Path(__file__).parents[2] / "run.py"
 FRESH_SEEDS = (101, 102, 103)
 
 
@@ -90,31 +86,31 @@ def measure_scaling() -> dict[str, object]:
     return {"speedups": speedups, "median": statistics.median(speedups)}
 
 
-def measure_speedup(overrides: list[str], baseline_times_s: dict[str, float]) -> float:
-    """Return the speedup to the target within the default budget; 0 for a run that misses it.
-
-    `baseline_times_s` caches the baselines' times by `run_key`, so that runs with the same baseline train it once.
-    """
-    default_epochs = set_up_run(*overrides).epochs
-    setup = set_up_run(*overrides, f"budget.epochs={default_epochs}", "budget.until_target=true")
-    baseline = make_baseline(setup)
-    key = run_key(baseline)
-    if key not in baseline_times_s:
-        baseline_times_s[key] = train_setup(baseline).get("target/time_s", math.nan)
-    return round(baseline_times_s[key] / train_setup(setup).get("target/time_s", math.inf), 3)
+def time_first_run(settings: list[str]) -> tuple[float, float]:
+    """Return a command's speedup to the target, which is 0 if it misses it, and the seconds that the command takes."""
+    with tempfile.TemporaryDirectory() as folder:
+        begin_s = time.perf_counter()
+        subprocess.run([sys.executable, RUN_PY, *settings], cwd=folder, check=True, capture_output=True)
+        command_s = time.perf_counter() - begin_s
+        (path,) = Path(folder).glob("runs/20*/*/summary.json")
+        return json.loads(path.read_text()).get("speedup/time_to_target", 0.0), command_s
 
 
-def measure_first_runs(algorithms: list[str], machines: list[str]) -> dict[str, dict[str, float]]:
-    """Return each algorithm's speedup on each machine: on its default problem, and on the one advised instead."""
-    table = {}
-    baseline_times_s: dict[str, float] = {}
-    for algorithm, hardware in itertools.product(algorithms, machines):
+def measure_first_runs(algorithms: list[str], clocks: list[str], seeds: list[str]) -> dict[str, dict[str, object]]:
+    """Return the speedups and the longest duration of each command of two words."""
+    table: dict[str, dict[str, object]] = {}
+    for algorithm, clock in itertools.product(algorithms, clocks):
+        hardware = "numa2"
+        if clock == "simulated":
+            hardware = "sim_numa2" if algorithm == "hogwild" else "sim_ethernet"
         settings = [f"algorithm={algorithm}", f"hardware={hardware}"]
-        advice = choose_better_problem(set_up_run(*settings))
-        row = {"default": measure_speedup(settings, baseline_times_s)}
-        if advice:
-            better_problem, _reason = advice
-            row[better_problem] = measure_speedup([*settings, better_problem], baseline_times_s)
+        speedups = []
+        longest_s = 0.0
+        for seed in seeds:
+            speedup, command_s = time_first_run([*settings, f"seed={seed}"])
+            speedups.append(round(speedup, 2))
+            longest_s = max(longest_s, command_s)
+        row = {"speedups": speedups, "median": statistics.median(speedups), "longest_s": round(longest_s)}
         table[" ".join(settings)] = row
         print(*settings, row, file=sys.stderr)
     return table
@@ -131,7 +127,8 @@ def main() -> None:
     if "scaling" in parts:
         result["scaling"] = measure_scaling()
     if "first_runs" in parts:
-        result["first_runs"] = measure_first_runs(lists["algorithms"], lists["hardware"])
+        families = lists["algorithms"] if "algorithms" in options else FAMILIES
+        result["first_runs"] = measure_first_runs(families, lists["clocks"], lists["seeds"])
     print(json.dumps(result))
 
 

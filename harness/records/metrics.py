@@ -40,7 +40,7 @@ INTERVAL_KEYS += ("stat/efficiency_ratio_low", "stat/efficiency_ratio_high")
 # These keys of a summary depend on when its run reached the target.
 AT_TARGET = {"speedup/time_to_target", "stat/efficiency_ratio", "speedup/parallel_efficiency", "speedup/baseline_s"}
 AT_TARGET |= {"speedup/throughput", "speedup/throughput_over", "speedup/self", "speedup/self_over"}
-AT_TARGET |= {"speedup/cause", "speedup/command", "speedup/better_problem", "speedup/advice"}
+AT_TARGET |= {"speedup/cause", "speedup/command", "speedup/advice"}
 AT_TARGET |= {*COMMON_KEYS, *INTERVAL_KEYS, *TIMING_KEYS, BASELINE_NOISE}
 
 

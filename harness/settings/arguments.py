@@ -7,6 +7,7 @@ from hydra._internal import defaults_list
 from hydra.core.override_parser.types import Override
 
 from harness.environment.patching import patch
+from harness.settings.default_problem import select_deciding_settings
 from harness.settings.varied import parsed
 
 FLAGS = ("-m", "--multirun", "hydra.mode=MULTIRUN")
@@ -52,16 +53,21 @@ def read_setting_key(override: str) -> str:
 
 
 def select_options(arguments: Sequence[str]) -> list[str]:
-    """Return the arguments that may decide a run's algorithm, hardware and problem, without the settings of these.
+    """Return the arguments that may decide a run's algorithm, hardware and problem.
 
-    >>> select_options(["--config-dir", "study", "algorithm=ddp", "algorithm/optimizer=adam", "seed=1"])
-    ['--config-dir', 'study', 'algorithm=ddp']
+    A setting that may decide the default problem gets a form that composes with any options.
+
+    >>> select_options(["--config-dir", "study", "algorithm=ddp", "algorithm/optimizer=adam", "seed=1", "problem.l2=1"])
+    ['--config-dir', 'study', 'algorithm=ddp', '++problem.l2=null']
     """
     selected = []
     for argument in arguments:
         key = read_setting_key(argument)
         if not is_override(argument) or key == "hydra.searchpath" or ("." not in key and key != "seed"):
             selected.append(argument)
+            continue
+        for setting in select_deciding_settings([argument]):
+            selected.append(f"++{setting}" if "=" in setting else f"++{setting}=null")
     return selected
 
 

@@ -1,5 +1,6 @@
 """Tells the defaults of conf/ from the values that a user has chosen, and replaces defaults."""
 
+import json
 import re
 from collections.abc import Collection, Iterable
 from functools import cached_property
@@ -114,8 +115,8 @@ class Defaults:
         OmegaConf.update(self.config, key, value)
         now = OmegaConf.select(self.config, key)
         shown = f"{now:g}" if isinstance(now, float) else now
-        if now is None or now is False:
-            shown = "null" if now is None else "false"
+        if now is None or isinstance(now, bool):
+            shown = json.dumps(now)
         self.notes[key] = f"{key}={shown}{REPLACES}{reason}" if now != default else ""
         return bool(now != before)
 

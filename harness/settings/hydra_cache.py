@@ -27,6 +27,7 @@ from omegaconf import DictConfig, OmegaConf
 
 from harness.environment.patching import patch
 from harness.environment.sizes import FILES
+from harness.settings.default_problem import select_deciding_settings
 from harness.settings.package_header import find_package
 from harness.settings.precedence import is_ours
 
@@ -52,8 +53,9 @@ class _Composition:
 
 
 _files: dict[Lookup, tuple[list[object], ConfigResult | None]] = {}  # the content in each source, and the parsed file
-_compositions: dict[tuple, _Composition] = {}  # by the search path and the overrides that choose options
+_compositions: dict[tuple, _Composition] = {}  # by the search path and the overrides that choose options or defaults
 _read: ContextVar[dict[Lookup, list[object]] | None] = ContextVar("the files of this composition", default=None)
+_deciding: ContextVar[tuple[str, ...]] = ContextVar("the settings that decide its default problem", default=())
 
 
 def cache_compositions() -> None:
@@ -75,6 +77,11 @@ def list_read_files(group: str) -> list[bytes]:
         if config_path.startswith(f"{group}/"):
             files += [content for content in reversed(contents) if isinstance(content, bytes)]
     return files
+
+
+def list_deciding_settings() -> tuple[str, ...]:
+    """Return the typed settings that may decide the default problem, while Hydra follows the defaults lists."""
+    return _deciding.get()
 
 
 class _Repository(CachingConfigRepository):
@@ -132,14 +139,12 @@ def _create_defaults_once(repo: _Repository, overrides_list: list[Override], **o
     values = Overrides(repo, overrides_list).config_overrides  # the overrides that set values, and choose no option
     value_ids = set(map(id, values))
     choices = tuple(override.input_line for override in overrides_list if id(override) not in value_ids)
-    key = repo.search_path, choices, *options.items()
+    deciding = select_deciding_settings(str(override.input_line) for override in overrides_list)
+    key = repo.search_path, choices, deciding, *options.items()
     composition = _compositions.get(key)
     if composition is None or _have_files_changed(composition):
-        token = _read.set(repo.contents)
-        try:
+        with _read.set(repo.contents), _deciding.set(deciding):
             defaults = create_defaults_list(repo, overrides_list=overrides_list, **options)
-        finally:
-            _read.reset(token)
         composition = _Composition(defaults, repo.contents)
         entries: list[object] = list(choices)
         for file in filter(None, repo.loaded.values()):

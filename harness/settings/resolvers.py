@@ -6,14 +6,20 @@ from typing import Any
 from omegaconf import DictConfig, OmegaConf
 
 from harness.errors import require
-from harness.settings.default_problem import problem_for
+from harness.settings.default_problem import choose_default_problem
 from harness.settings.defaults import written
+from harness.settings.hydra_cache import list_deciding_settings, list_read_files
 from harness.settings.users_files import list_values
 from harness.settings.varied import job_folder
 
 PER_WORKER = "${per_worker:"
 MINIBATCH = "problem.minibatch_size"
 _REFERENCE = re.compile(r"\$\{(\w[\w.]*)\}")
+
+
+def problem_for(algorithm: str) -> str:
+    """Return the default problem of the command that Hydra is composing."""
+    return choose_default_problem(algorithm, list_deciding_settings(), list_read_files("algorithm")).name
 
 
 def per_worker(total: int, *, _root_: Any) -> int:

@@ -91,7 +91,6 @@ def _list_details(summary: dict[str, Any]) -> list[tuple[str, str]]:
     setup_s = summary.get("time/setup_s")
     return [
         ("statistics", _describe_statistics(summary) if _has_sure_efficiency(summary) else ""),
-        ("better", summary.get("speedup/better_problem", "")),
         ("spread", describe_spread(summary)),
         ("alone", describe_self_speedup(summary)),
         ("servers", _describe_servers(summary)),

@@ -20,7 +20,7 @@ def test_make_run_prints_a_speedup(tmp_path):
     assert example.commands.startswith("make run")
     ((_, *settings),) = example.arguments(tmp_path)
     brief = ["hardware.num_workers=2", "budget.epochs=0.1", "target.loss=null", "budget.until_target=false", SELDOM]
-    outcome = command(*settings, *brief, runs_dir=tmp_path)
+    outcome = command(*settings, *brief, runs_dir=tmp_path, as_typed=True)
     assert outcome.returncode == 0, outcome.stderr
     assert example.excerpt(outcome.stdout).splitlines()[1].startswith("  speedup"), outcome.stdout
 
@@ -41,7 +41,7 @@ COMMANDS = shown("README.md", "docs/reference/options.md", "docs/guides/clusters
 @pytest.mark.slow
 @pytest.mark.parametrize("line", [executed(line) for line in COMMANDS if not re.search(NOT_HERE, line)])
 def test_commands_run(tmp_path, line):
-    outcome = command(*shlex.split(line), *([] if "--help" in line else LITTLE), runs_dir=tmp_path)
+    outcome = command(*shlex.split(line), *([] if "--help" in line else LITTLE), runs_dir=tmp_path, as_typed=True)
     assert outcome.returncode == 0, outcome.stderr
 
 

@@ -13,7 +13,7 @@ from itertools import pairwise
 
 from harness.errors import UserError
 from harness.settings.commented_yaml import settings
-from harness.settings.default_problem import problem_for
+from harness.settings.default_problem import USUAL_PROBLEM
 from harness.settings.docstrings import read_paragraphs
 from harness.settings.folders import CONF, CONFIG_DIR, GROUPS
 from harness.settings.nesting import ENDLESS_DEFAULTS
@@ -89,7 +89,7 @@ def _format_first_screen() -> str:
     text = (CONF / "config.yaml").read_text("utf-8")
     top_groups = {group for group in GROUPS if "/" not in group}
     defaults = {group: name or "null" for group, name in read_defaults(text) if group in top_groups}
-    defaults["problem"] = problem_for(defaults["algorithm"])
+    defaults["problem"] = USUAL_PROBLEM
     options = {group: dict.fromkeys([name, *list_files(group)]) for group, name in defaults.items()}  # default first
     groups: Rows = {group: (None, " ".join(names)) for group, names in options.items()}
     commands = {"run": typed("run"), "compare": f"{typed('compare')} runs"}

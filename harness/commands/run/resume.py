@@ -1,5 +1,6 @@
 """Replaces `resume=FOLDER` on the command line by the arguments of the run or the sweep in that folder."""
 
+import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -8,8 +9,12 @@ from hydra.core.override_parser.types import Quote, QuotedString
 
 from harness.commands.sweeps.resume import KEY, saved_arguments, sweep_continued, sweep_restarted
 from harness.errors import UserError
-from harness.records.jobs import AUTO
-from harness.settings.arguments import is_override, is_sweep, list_changed_overrides, select_options
+from harness.records.jobs import AUTO, jobs_of
+from harness.runner.resume.command import describe_command
+from harness.settings.arguments import is_override, is_sweep, list_changed_overrides, read_setting_key, select_options
+from harness.settings.default_problem import choose_default_problem, list_default_problems
+from harness.settings.from_environment import settings_from_environment
+from harness.settings.invocation import Invocation
 from harness.settings.outside_hydra import composed_as_typed, name_stored_problem
 from harness.settings.saved_command import SavedCommand
 
@@ -35,7 +40,35 @@ def continued(arguments: Sequence[str], says: bool = True) -> list[str]:
     if name not in (None, AUTO):
         return _continue_run(str(name), others, says)
     others += _name_problem_of_fixed_folder(others)
-    return [*others, f"++{KEY}{AUTO}"] if name == AUTO else others
+    if name == AUTO:
+        others.append(f"++{KEY}{AUTO}")
+    if name == AUTO or jobs_of(os.environ):
+        others += _name_run_of_other_default(others)
+    return others
+
+
+def _name_run_of_other_default(arguments: Sequence[str]) -> list[str]:
+    """Return the overrides that continue a repeated command's run, if it began with another default problem."""
+    overrides = list(filter(is_override, arguments))
+    config = None if "problem" in map(read_setting_key, overrides) else composed_as_typed(arguments)
+    if config is None or "runs_dir" not in config:  # a user's Hydra application may lack it
+        return []
+    invocation = Invocation(config)
+    algorithm = invocation.choices.get("algorithm", "")
+    today = choose_default_problem(algorithm, overrides).name
+    if invocation.choices.get("problem") != today or not invocation.has_new_directory:
+        return []
+    from_environment = settings_from_environment(config)
+    for problem in (today, *list_default_problems(algorithm)):
+        folder = describe_command(config, invocation, from_environment, problem).earlier_folder()
+        if folder is not None:
+            return [] if problem == today else [f"problem={problem}", *_name_folder(folder)]
+    return []
+
+
+def _name_folder(folder: Path) -> list[str]:
+    """Return the overrides by which a run takes the folder of an earlier one."""
+    return [f"hydra.run.dir={QuotedString(str(folder), Quote.single).with_quotes()}", "hydra.output_subdir=null"]
 
 
 def _name_problem_of_fixed_folder(arguments: Sequence[str]) -> list[str]:
@@ -45,7 +78,7 @@ def _name_problem_of_fixed_folder(arguments: Sequence[str]) -> list[str]:
         return []
     manifest = _read_manifest(Path(folders[-1]))
     options = filter(is_override, select_options(manifest["arguments"]))
-    chosen = {word for word in options if not word.startswith("problem=")}
+    chosen = {word for word in options if not word.startswith(("problem=", "++"))}
     return name_stored_problem(arguments, manifest) if chosen.issubset(arguments) else []  # else it is another command
 
 
@@ -73,8 +106,7 @@ def _continue_run(name: str, typed: Sequence[str], says: bool) -> list[str]:
     changed_keys |= {key.lstrip("+") for key in changed_keys}  # a saved `key=1` must not come before a typed `+key=2`
     superseded = [word for word in filter(is_override, saved) if _get_key(word) in changed_keys or word in typed]
     still_valid = [word for word in saved if word not in superseded]  # without those that were changed or typed again
-    run_folder = QuotedString(str(command.places.now), Quote.single).with_quotes()
-    resuming = [f"hydra.run.dir={run_folder}", "hydra.output_subdir=null", "++resume=true"]
+    resuming = [*_name_folder(command.places.now), "++resume=true"]
     still_valid += name_stored_problem([*still_valid, *typed], manifest)
     return [*_drop_obsolete(still_valid, typed, changed_keys), *typed, *resuming]
 

@@ -361,7 +361,7 @@ def _check_job(checks: JobChecks, overrides: tuple[str, ...], number: int) -> Ma
 
 
 def _explain_problems(sweep: DictConfig, fitted: Sequence[Fitted[Mapping[str, str]]]) -> list[str]:
-    """Return a note if the swept algorithms have different default problems. Each job keeps the one it has alone."""
+    """Return a note if the jobs have different default problems. Each job keeps the one that it has alone."""
     algorithms: dict[str, dict[str, None]] = {}  # by problem; the inner dict is an ordered set
     for options in (combination.built for combination in fitted if combination.built):
         algorithms.setdefault(options["problem"], {})[options["algorithm"]] = None

@@ -24,6 +24,7 @@ from harness.records.record import Record
 from harness.runner.build import build_setup
 from harness.runner.defaults.sibling import PROBLEM_GROUPS, format_sibling, list_outdated
 from harness.settings.arguments import list_changed_overrides, read_setting_key, select_options
+from harness.settings.default_problem import KERNEL_PROBLEM, LAYERED_PROBLEM, list_default_problems
 from harness.settings.defaults import overlaps
 from harness.settings.mistakes import MISTAKES
 
@@ -60,7 +61,13 @@ class Siblings:
             return []
         stored = sibling.manifest["tags"][TAGGED.index("problem")]
         default = self._find_problem(sibling.overrides)
-        return [f"problem={stored}"] if stored != default == self._find_problem(overrides) else []
+        if stored == default or default != self._find_problem(overrides):
+            return []
+        algorithms = [word for word in overrides if word.startswith("algorithm=")]
+        if stored in (KERNEL_PROBLEM, LAYERED_PROBLEM) and set(algorithms) - set(sibling.overrides):
+            # Of these two, a job takes the one that its own algorithm can train.
+            stored = list_default_problems(algorithms[-1].partition("=")[2])[-1]
+        return [f"problem={stored}"]
 
     def name_sibling(
         self, overrides: Sequence[str], find_settings: Callable[[Sequence[str]], Settings | None]

@@ -3,7 +3,6 @@
 Each cause has a cost: the speedup from removing it alone. The workers' time consists of communication, waiting and
 work. A cause is also charged the waiting that it imposes on other workers. The work is compared with the same algorithm
 on one worker, which in turn is compared with the baseline. `remedies.py` has the command against the largest cause.
-On a default problem, which is too small to gain much, `better_problem.py` has the command instead.
 """
 
 from collections.abc import Iterator, Sequence
@@ -16,10 +15,11 @@ from algorithms.parts.federation.clients import WithClients
 from harness.records.metrics import Summary
 from harness.records.noise import SELF_MARGIN, Noise
 from harness.records.time_scale import find_median_factor, scale_times
-from harness.runner.advice.better_problem import can_replace_problem, describe_better_problem, suggest_gaining_run
 from harness.runner.advice.remedies import REPLICAS, Kind, format_command, merge_overrides, suggest_remedy
 from harness.runner.baselines.references import References
+from harness.runner.defaults.notes import find_default_problem
 from harness.runner.setup import Setup
+from harness.settings.default_problem import choose_default_problem
 from harness.terminal.calls import TRY, find_changes
 from harness.terminal.summary import written
 
@@ -28,7 +28,6 @@ SWAMPED = 0.4  # if other programs take this fraction of the time, the other mea
 SATURATED = 0.5  # a link or server that is busy for this fraction of a run is named as its bottleneck
 _FEW_CORES = "the workers took turns on too few cores"
 _ONE_WORKER = "it has only one worker beside its servers, so no samples are trained in parallel"
-_ON_ANY_PROBLEM = ("stragglers", "devices", "checkpoints", "faults")  # these causes would slow a better problem too
 
 
 class Cause(NamedTuple):
@@ -58,7 +57,7 @@ class _Shares:
 def explain_slowdown(setup: Setup, summary: Summary, references: References) -> Summary:
     """Return why a run was slower than its baseline, and what to try; {} if it was not slower.
 
-    The keys are `speedup/cause`, `speedup/command` and `speedup/better_problem`.
+    The keys are `speedup/cause` and `speedup/command`.
     """
     is_sequential = setup.num_workers == 1 and not setup.num_servers
     if is_sequential or not references.baseline or not references.are_whole:
@@ -87,27 +86,27 @@ def _summarize_slowdown(setup: Setup, summary: Summary, baseline: Summary, alone
     is_faster_alone = is_slower(summary, alone) or summary.get("speedup/self", 1) < 1
     settings = suggest_remedy(main_cause.kind, setup, reached, is_faster_alone, main_cause.cost, summary)
     advice: Summary = {}
-    is_crowded = main_cause.kind == "oversubscription" and setup.hardware.num_workers is not None
-    if main_cause.kind not in _ON_ANY_PROBLEM and not is_crowded and can_replace_problem(setup):
-        throughput = summary["perf/samples_per_s"] / (baseline.get("perf/samples_per_s") or inf)
-        better = describe_better_problem(setup, throughput)
-        if better:
-            advice["speedup/better_problem"] = better
-        if not _has_remedy_for_typed_settings(setup, settings):
-            settings = suggest_gaining_run(setup, throughput) or settings
     if "algorithm.sharing=replica_per_worker" in settings:
         sentences.append(f"replicas avoid that, but more than {REPLICAS} of them can blow up")
     if settings:
+        settings += _keep_problem(setup, settings)
         advice["speedup/command"] = format_command(setup, settings)
         overrides = setup.invocation.overrides
         advice[TRY] = find_changes(overrides, merge_overrides(overrides, settings))
     return {"speedup/cause": "; ".join(sentences)} | advice
 
 
-def _has_remedy_for_typed_settings(setup: Setup, settings: Sequence[str]) -> bool:
-    """Return whether `settings` are a parallel remedy, and the user has typed algorithm settings, a possible cause."""
-    has_typed = any(word.lstrip("+~").startswith(("algorithm.", "algorithm/")) for word in setup.invocation.overrides)
-    return has_typed and bool(settings) and "hardware.num_workers=1" not in settings
+def _keep_problem(setup: Setup, settings: Sequence[str]) -> list[str]:
+    """Return the override that names a run's default problem, if new settings would give it another one; else []."""
+    default = find_default_problem(setup)
+    if default is None:
+        return []
+    overrides = merge_overrides(setup.invocation.overrides, settings)
+    algorithm = setup.choices["algorithm"]
+    for setting in settings:
+        if setting.startswith("algorithm="):
+            algorithm = setting.removeprefix("algorithm=")
+    return [] if choose_default_problem(algorithm, overrides).name == default.name else [f"problem={default.name}"]
 
 
 def is_slower(run: Summary, other: Summary) -> bool:

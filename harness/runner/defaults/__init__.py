@@ -13,7 +13,7 @@ name gets the same values, and so do algorithms that compute the same steps.
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from harness.runner.defaults import baseline, batch, epochs, optimizer, options, rate, sibling, workers
+from harness.runner.defaults import baseline, batch, epochs, first_run, optimizer, options, rate, sibling, workers
 from harness.runner.setup import Setup
 from harness.settings.defaults import Defaults
 
@@ -27,6 +27,9 @@ RULES: tuple[Rule, ...] = (
     workers.choose_clients_,
     workers.name_users_in_trace_,
     workers.choose_workers_,
+    workers.share_cores_with_server_,
+    workers.limit_workers_,
+    first_run.simulate_few_workers_,
     workers.check_sampled_clients,
     workers.add_workers_for_clients_,
     batch.divide_among_used_workers_,
@@ -36,6 +39,7 @@ RULES: tuple[Rule, ...] = (
     optimizer.choose_optimizer_,
     rate.choose_rate_,
     epochs.choose_epochs_,
+    first_run.end_at_target_,
     sibling.take_siblings_training_,
     baseline.choose_baseline_settings,
 )

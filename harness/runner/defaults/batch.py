@@ -1,5 +1,6 @@
 """Chooses the batch size and its micro-batches, and counts the global batch that the rate and the epochs follow."""
 
+import math
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -7,6 +8,7 @@ from algorithms.base import Algorithm, Preflight
 from algorithms.parts.federation.clients import WithClients
 from algorithms.parts.mixing.matrices import Mixing
 from algorithms.parts.optimizers.built_in import PlainSGD
+from algorithms.parts.pipeline.schedules import PipelineSchedule
 from algorithms.parts.replica.outer import OuterAlgorithm
 from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.errors import UserError
@@ -24,7 +26,6 @@ from harness.settings.resolvers import PER_WORKER
 MICRO_BATCHES = "algorithm.micro_batches"
 LOCAL_EPOCHS = "algorithm.local_epochs"
 SMALLEST_BLOCK = "algorithm.min_block_parameters"
-_MICRO_BATCHES_PER_WORKER = 2  # smaller micro-batches cost more than their shorter bubble saves
 _SMALLEST_BLOCK = 100_000  # FSDP's hooks take milliseconds per block, and sharding one of this size saves only 0.4 MB
 _WORKER_COUNT_CHECKS = (check_ranks, check_devices_exist, fit_workers_to_layers)  # they decide the number of workers
 
@@ -56,8 +57,7 @@ def choose_minibatch_(defaults: Defaults, setup: Setup) -> Setup:
 
 def choose_layout_(defaults: Defaults, setup: Setup) -> Setup:
     """If the problem has a tuned recipe, make steps fast: choose FSDP's blocks, micro-batches and a shared batch."""
-    recipe = get_recipe(setup)
-    if recipe is None or find_batch_recipe(defaults, setup) is None:
+    if get_recipe(setup) is None or find_batch_recipe(defaults, setup) is None:
         return setup
     if defaults.has(SMALLEST_BLOCK):
         setup = replace_setting_(defaults, setup, SMALLEST_BLOCK, _SMALLEST_BLOCK, "smaller blocks are slow to gather")
@@ -69,16 +69,18 @@ def choose_layout_(defaults: Defaults, setup: Setup) -> Setup:
     num_workers, preflight = find_layout(setup)
     _, num_batches = preflight.batch_of(0, num_workers)  # the batches of a step; workers that split a model share one
     workers_per_batch = num_workers // num_batches
-    has_stages = any(axis.name == "pipeline" and axis.size > 1 for axis in preflight.axes)
-    has_micro_batches = has_stages and written(defaults.config, MICRO_BATCHES) is not ABSENT
-    micro_batches = _MICRO_BATCHES_PER_WORKER * workers_per_batch if has_micro_batches else 1
+    num_stages = math.prod(axis.size for axis in preflight.axes if axis.name == "pipeline")
+    has_micro_batches = num_stages > 1 and written(defaults.config, MICRO_BATCHES) is not ABSENT
+    # Each worker gets one micro-batch of half the usual batch. More of them shorten the bubble, but either they compute
+    # more slowly, or their larger batch needs more samples to the target, and both cost more than the bubble.
+    micro_batches = workers_per_batch if has_micro_batches else 1
+    schedule = getattr(setup.algorithm, "pipeline_schedule", None)
+    if has_micro_batches and isinstance(schedule, PipelineSchedule) and not schedule.fits(num_stages, micro_batches):
+        micro_batches *= 2
     if workers_per_batch > 1 and _has_default_batch(defaults):
-        # A shared batch gets one usual batch for each micro-batch, and at least one for each worker. Micro-batches
-        # may raise the global batch only to twice the critical batch, beyond which larger batches save few steps.
-        most_usual_batches = int(2 * recipe.critical_batch / usual_batch / num_batches)
-        num_usual_batches = max(workers_per_batch, min(micro_batches, most_usual_batches))
+        samples_per_worker = max(1, usual_batch // 2) if has_micro_batches else usual_batch
         reason = f"{workers_per_batch} workers share a batch"
-        setup = replace_setting_(defaults, setup, BATCH, usual_batch * num_usual_batches, reason)
+        setup = replace_setting_(defaults, setup, BATCH, samples_per_worker * workers_per_batch, reason)
     if defaults.has(MICRO_BATCHES):
         micro_batches = min(micro_batches, setup.algorithm.batch_size)
         reason = "smaller micro-batches compute more slowly"

@@ -14,6 +14,7 @@ from harness.environment.sizes import SIMULATED_RANKS
 from harness.errors import UserError
 from harness.records import stored_calibration
 from harness.runner.defaults.keys import replace_setting_
+from harness.runner.defaults.recipe import find_batch_recipe, get_recipe
 from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
 from harness.sampling.splits import ByUser, check_users
@@ -26,6 +27,7 @@ PARTICIPATION = "algorithm.participation"
 CALIBRATED_SIZES = {"hardware.memory.sockets", "hardware.memory.cores_per_socket"}
 FEWEST_SAMPLED = 10  # the clients of a round in McMahan et al. (AISTATS 2017), and with our files' defaults
 MOST_SAMPLED = 100  # the most clients in a default round; a simulated cluster gets a worker for each
+CRITICAL_BATCHES = 4  # a global batch of this many critical ones needs only 1.25 times the steps of an infinite one
 
 
 def choose_clients_(defaults: Defaults, setup: Setup) -> Setup:
@@ -88,6 +90,66 @@ def choose_workers_(defaults: Defaults, setup: Setup) -> Setup:
         reason = "the network has no further place for a server"
         return _replace_workers_(defaults, setup, offered - num_servers, reason)
     return setup
+
+
+def share_cores_with_server_(defaults: Defaults, setup: Setup) -> Setup:
+    """Give each of two cores a worker, although the algorithm has a server, which mostly waits."""
+    hardware = setup.hardware
+    if not defaults.has(WORKERS) or hardware.num_workers is not None or not _has_only_cores(hardware):
+        return setup
+    if hardware.workers_offered != 2 or setup.algorithm.servers() != 1 or setup.data.servers():
+        return setup
+    if not _can_run(setup, 2):
+        return setup
+    return _replace_workers_(defaults, setup, 2, "the server computes little, and needs no core of its own")
+
+
+def limit_workers_(defaults: Defaults, setup: Setup) -> Setup:
+    """Take no more workers than the critical batch of the problem's recipe can use.
+
+    On mnist1d that is eight. A recipe with a `largest_batch` is meant for many workers, and shrinks their batches.
+    """
+    recipe = get_recipe(setup)
+    if recipe is None or recipe.largest_batch or find_batch_recipe(defaults, setup) is None:
+        return setup
+    usual_batch = recipe.batch_size or setup.problem.minibatch_size
+    most_workers = max(2, int(CRITICAL_BATCHES * recipe.critical_batch / usual_batch))
+    return lower_workers_(defaults, setup, most_workers, "the problem's critical batch lets more workers gain little")
+
+
+def lower_workers_(defaults: Defaults, setup: Setup, most_workers: int, reason: str) -> Setup:
+    """Lower the default number of cores that train one model, unless the run's other settings need them all."""
+    is_default = defaults.has(WORKERS) or (WORKERS in defaults.notes and not defaults.is_chosen(WORKERS))
+    if not is_default or not _has_only_cores(setup.hardware):
+        return setup
+    if setup.algorithm.takes == "own":  # the workers train clients or trials of their own
+        return setup
+    if most_workers >= setup.num_workers or not _can_run(setup, most_workers):
+        return setup
+    return _replace_workers_(defaults, setup, most_workers, reason)
+
+
+def _has_only_cores(hardware: Hardware) -> bool:
+    """Return whether the workers are cores that the run starts itself, and no topology depends on their number."""
+    if hardware.has_gpus or hardware.joins_world:
+        return False
+    network = hardware.known_settings.network
+    if network is None:
+        return True
+    from hardware.simulated.network.topologies import Switch  # noqa: PLC0415 - most real runs need no simulator
+
+    return type(network) is Switch
+
+
+def _can_run(setup: Setup, num_workers: int) -> bool:
+    """Return whether a run's other settings, such as its stragglers or its mesh, allow a number of workers."""
+    try:
+        resized = setup.with_workers(num_workers)
+        resized.machine.check(resized.num_servers)
+        resized.algorithm.preflight(resized.problem, num_workers, resized.epochs)
+    except UserError:
+        return False
+    return True
 
 
 def _count_uneven_cores(defaults: Defaults, setup: Setup) -> int | None:

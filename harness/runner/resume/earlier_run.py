@@ -2,7 +2,7 @@
 
 import os
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, is_dataclass
 from itertools import islice
@@ -20,22 +20,20 @@ from harness.records import users_code
 from harness.records.canonical import differences, plain
 from harness.records.changed_files import ChangedFile, FileChanges
 from harness.records.class_defaults import TAGGED, list_option_overrides
-from harness.records.jobs import AUTO, Command, Job, jobs_of
+from harness.records.jobs import AUTO, Command, jobs_of
 from harness.records.mentions import texts_in
 from harness.records.places import MOST_FILES, Places, places_entry
 from harness.records.record import Record, has_run
+from harness.runner.resume.command import NAMING, describe_command, drop_resume, list_users_folders
 from harness.runner.resume.stored_settings import has_setting, list_derived_settings
 from harness.runner.resume.unused_folder import delete_run_folder
 from harness.runner.setup import Setup
 from harness.settings.build import setting_names
 from harness.settings.defaults import Defaults
-from harness.settings.folders import folders, shown
+from harness.settings.folders import shown
 from harness.settings.from_environment import Key, dotted, is_hidden, stands_for
 from harness.settings.invocation import Invocation
 from harness.terminal.commands import typed
-
-# Groups whose option identifies a command, even if the environment chose it.
-NAMING = ("algorithm", "hardware", "problem", "data")
 
 
 def identify_command(config: DictConfig, setup: Setup) -> Command:
@@ -51,18 +49,9 @@ def identify_command(config: DictConfig, setup: Setup) -> Command:
     is_auto = config.get("resume") == AUTO
     rule = "needs checkpoints: set checkpoint.every_s, such as to 600"
     require(has_checkpoints or not is_auto, f"resume={AUTO}", rule, None)
-    jobs = [Job(AUTO)] if is_auto else jobs_of(os.environ)
-    if not (has_checkpoints and jobs and invocation.has_new_directory):
+    if not (has_checkpoints and (is_auto or jobs_of(os.environ)) and invocation.has_new_directory):
         return Command(Path(), None, [])
-    runs_dir = Path(invocation.hydra.runtime.cwd, setup.settings.runs_dir)
-    users_folders = (invocation.hydra.runtime.cwd, *_list_users_folders(invocation))
-    identity = {
-        "overrides": sorted(_drop_resume(invocation.overrides)),
-        "options": [invocation.choices[group] for group in NAMING],
-        "folders": [os.path.relpath(folder, runs_dir) for folder in users_folders],
-        "environment": {dotted(setting.key): setting.value for setting in setup.from_environment},
-    }
-    return Command(runs_dir, identity, jobs)
+    return describe_command(config, invocation, setup.from_environment, invocation.choices["problem"])
 
 
 def reenter_earlier_folder(command: Command) -> bool:
@@ -115,7 +104,7 @@ class Earlier(Record):
         """Return whether the run has the same arguments and options as the stored one."""
         options = {f"{group}={self.setup.choices[group]}" for group in TAGGED}
         stored = {*list_option_overrides(manifest), *manifest.get("arguments", ())}
-        return "arguments" in manifest and stored == options.union(_drop_resume(self.setup.invocation.arguments))
+        return "arguments" in manifest and stored == options.union(drop_resume(self.setup.invocation.arguments))
 
     def notes(self) -> list[str]:
         """Return one line for each change to the environment or the code since the run last started."""
@@ -205,8 +194,8 @@ def describe_resumable(setup: Setup, config: Mapping[str, Any], directory: Path,
     opened = (entry.partition(":")[2] for entry in reads.first_stamps())  # each entry is "kind:name"
     users_files = islice((path for path in opened if not path.startswith(LIBRARIES)), MOST_FILES)
     settings = texts_in({key: config.get(key) for key in ("problem", "algorithm", "weights")})
-    places = places_entry(directory, _list_users_folders(setup.invocation), settings, users_files)
-    entries = {"arguments": _drop_resume(setup.invocation.arguments), "code": users_code.hashes(earlier)} | places
+    places = places_entry(directory, list_users_folders(setup.invocation), settings, users_files)
+    entries = {"arguments": drop_resume(setup.invocation.arguments), "code": users_code.hashes(earlier)} | places
     if setup.taken_from is not None:
         entries["taken_target"] = {"metric": setup.settings.target.metric, "learning": vars(setup.taken_from)}
     return entries
@@ -233,14 +222,6 @@ def explain_resuming(setup: Setup, directory: Path, failure: BaseException | Non
         faults = setup.settings.faults
         words.append(f"faults.max_restarts={max(10 * faults.max_restarts, len(faults.times_s), 10)}")
     return f"to continue from epoch {epoch:.3g}: {command} {shlex.join(words)}"
-
-
-def _list_users_folders(invocation: Invocation) -> list[Path]:
-    return folders(invocation.arguments)[1:]  # the first is our own conf/
-
-
-def _drop_resume(arguments: Sequence[str]) -> list[str]:
-    return [word for word in arguments if not word.lstrip("+").startswith(("resume=", "checkpoint.resume_from="))]
 
 
 def _is_argument(setup: Setup, key: str) -> bool:

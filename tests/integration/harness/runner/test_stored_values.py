@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from commands import command
+from commands import ROOT, command, python
 
 from harness.records.record import Record
 from harness.settings.folders import CONF
@@ -54,9 +54,28 @@ def test_a_repeated_command_with_a_fixed_folder_keeps_its_problem(tmp_path):
     typed = ["algorithm=all_reduce", "hardware=sim_ethernet", "resume=auto"]
     before = store_run(tmp_path / "run", *typed, "budget.steps=4", defaults=["problem=digits_mlp"])
     for steps in (4, 8):
-        done = command(*typed, f"budget.steps={steps}", *QUICK, f"hydra.run.dir={tmp_path / 'run'}", cwd=tmp_path)
+        done = command(
+            *typed, f"budget.steps={steps}", *QUICK, f"hydra.run.dir={tmp_path / 'run'}", cwd=tmp_path, as_typed=True
+        )
         assert done.returncode == 0 and ("has finished already" in done.stdout) == (steps == 4), done.stderr
     assert Record(tmp_path / "run").manifest()["tags"] == before["tags"]
+
+
+@pytest.mark.slow
+def test_resume_auto_finds_its_run_although_the_default_problem_has_changed(tmp_path):
+    typed = ["algorithm=all_reduce", "hardware=sim_ethernet", "budget.steps=4", "resume=auto", *QUICK]
+    earlier_release = f"""
+import runpy
+from harness.settings import default_problem, hydra_cache
+hydra_cache._compositions.clear()
+default_problem.USUAL_PROBLEM = "logistic_regression"
+runpy.run_path({str(ROOT / "run.py")!r}, run_name="__main__")
+"""
+    assert python("-c", earlier_release, *typed, cwd=tmp_path).returncode == 0
+    done = command(*typed, cwd=tmp_path, as_typed=True)
+    assert done.returncode == 0 and "has finished already" in done.stdout, done.stdout + done.stderr
+    (folder,) = tmp_path.glob("runs/20*/*")
+    assert Record(folder).manifest()["tags"][2] == "logistic_regression"
 
 
 @pytest.mark.slow

@@ -57,7 +57,8 @@ def test_a_sweep_prints_each_warning_and_each_error_once(tmp_path):
 
 @pytest.mark.slow
 def test_jobs_keep_their_default_problems_and_the_sweep_says_how_to_compare_them(tmp_path):
-    done = command("-m", "algorithm=all_reduce,pipeline", *SPARSE, *SHORT, "hardware.num_workers=2", runs_dir=tmp_path)
+    machine = ["hardware=sim_numa2", "hardware.num_workers=2", "budget.steps=2", "baseline=none", "tracking=files"]
+    done = command("-m", "algorithm=all_reduce,svrg", *machine, runs_dir=tmp_path, as_typed=True)
     manifests = [json.loads(path.read_text()) for path in sorted(tmp_path.glob("sweeps/*/*/manifest.json"))]
-    assert [each["tags"][2] for each in manifests] == ["logistic_regression", "digits_mlp"]
-    assert done.stdout.count("add problem=digits_mlp") == 1
+    assert [each["tags"][2] for each in manifests] == ["mnist1d", "logistic_regression"]
+    assert done.stdout.count("add problem=logistic_regression") == 1

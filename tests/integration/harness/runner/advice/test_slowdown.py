@@ -46,13 +46,21 @@ def test_the_printed_command_reaches_the_target_sooner(tmp_path, settings, cause
     assert better["target/time_s"] < slow["target/time_s"]
 
 
-def test_a_slow_run_on_the_default_problem_prints_its_cause_and_one_command(tmp_path):
+def test_a_slow_run_prints_its_cause_and_one_command(tmp_path):
     typed = ["algorithm=hogwild", "hardware=sim_numa2", "budget.epochs=0.1", "budget.observations=1"]
     summary, printed = summary_of([*typed, "tracking=files", f"runs_dir={tmp_path}"], tmp_path)
-    assert re.findall(r"^  (slower|try|better) ", printed, re.M) == ["slower", "try"]
-    assert "cache lines" in summary["speedup/cause"] and "blow up" not in printed
-    assert summary["speedup/command"].endswith(" algorithm.sharing=replica_per_node data=sharded_per_node")
-    assert "word2vec" in summary["speedup/better_problem"]
+    assert re.findall(r"^  (slower|try) ", printed, re.M) == ["slower", "try"]
+    assert "cache lines" in summary["speedup/cause"]
+    assert "algorithm.sharing=replica_per_worker" in summary["speedup/command"]
+
+
+@pytest.mark.slow
+def test_the_command_keeps_a_default_problem_that_another_algorithm_would_not_get(tmp_path):
+    typed = ["algorithm=svrg", "hardware=sim_numa2", "budget.epochs=1.1", "budget.observations=1", "tracking=files"]
+    assert command(*typed, runs_dir=tmp_path, as_typed=True).returncode == 0
+    (path,) = tmp_path.glob("2*/*/summary.json")
+    words = json.loads(path.read_text())["speedup/command"].split()
+    assert {"algorithm=sgd", "problem=logistic_regression"} <= set(words)
 
 
 @pytest.mark.parametrize(

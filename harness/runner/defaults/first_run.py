@@ -1,0 +1,31 @@
+"""Keeps a run on the default problem within half a minute on two cores, since it is most users' first one."""
+
+from harness.runner.defaults.keys import replace_setting_
+from harness.runner.defaults.notes import find_default_problem
+from harness.runner.defaults.workers import lower_workers_
+from harness.runner.setup import Setup
+from harness.settings.default_problem import USUAL_PROBLEM
+from harness.settings.defaults import Defaults
+
+SIMULATED_WORKERS = 4  # one core computes for all of them, and eight need up to twice the samples to the target
+
+
+def simulate_few_workers_(defaults: Defaults, setup: Setup) -> Setup:
+    """Simulate few workers on the default problem. A twin, whose number is null, has as many as its real run."""
+    is_twin = defaults.find_our_value("hardware.num_workers") is None
+    if setup.hardware.kind != "simulated" or is_twin or not _has_usual_problem(setup):
+        return setup
+    return lower_workers_(defaults, setup, SIMULATED_WORKERS, "more workers take long to simulate")
+
+
+def end_at_target_(defaults: Defaults, setup: Setup) -> Setup:
+    """Let a run on the default problem end at its target, unless the user has chosen its budget or its target."""
+    if not _has_usual_problem(setup) or setup.algorithm.compared_with != "sgd":
+        return setup
+    if any(map(defaults.is_typed, ("budget", "target", "problem.target_loss"))):
+        return setup
+    return replace_setting_(defaults, setup, "budget.until_target", True, "the speedup needs no further steps")
+
+
+def _has_usual_problem(setup: Setup) -> bool:
+    return setup.choices["problem"] == USUAL_PROBLEM and find_default_problem(setup) is not None
