@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from algorithms.parts.mixing.matrices import Mixing
     from algorithms.parts.optimizers.built_in import Optimizer
     from algorithms.parts.optimizers.schedules import Schedule
+    from algorithms.parts.pipeline.schedules import PipelineSchedule
     from algorithms.parts.replica.inner import Inner
     from harness.core.declarations.memory_use import MemoryUse, Saving
     from harness.core.worker import Worker
@@ -68,6 +69,7 @@ class KnownSettings:
         mixing: the graph on which models are averaged. The default rate and epochs of SGD follow it.
         consistency, backups: when a server waits for its workers, as in `ParameterServer`.
         by_rounds: whether a server collects a round of pushes before it answers any of them.
+        pipeline_schedule: the order of a pipeline's passes, which may need a certain number of micro-batches.
     """
 
     optimizer: Optimizer | None = None
@@ -87,6 +89,7 @@ class KnownSettings:
     consistency: str | None = None
     backups: int = 0
     by_rounds: bool = False
+    pipeline_schedule: PipelineSchedule | None = None
 
 
 @dataclass(frozen=True)

@@ -25,6 +25,7 @@ RULES: tuple[Rule, ...] = (
     options.follow_suggestions_,
     options.follow_hints_,
     workers.choose_clients_,
+    first_run.sample_few_clients_,
     workers.name_users_in_trace_,
     workers.choose_workers_,
     workers.share_cores_with_server_,

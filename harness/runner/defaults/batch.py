@@ -74,7 +74,7 @@ def choose_layout_(defaults: Defaults, setup: Setup) -> Setup:
     # Each worker gets one micro-batch of half the usual batch. More of them shorten the bubble, but either they compute
     # more slowly, or their larger batch needs more samples to the target, and both cost more than the bubble.
     micro_batches = workers_per_batch if has_micro_batches else 1
-    schedule = getattr(setup.algorithm, "pipeline_schedule", None)
+    schedule = setup.algorithm.known_settings.pipeline_schedule
     if has_micro_batches and isinstance(schedule, PipelineSchedule) and not schedule.fits(num_stages, micro_batches):
         micro_batches *= 2
     if workers_per_batch > 1 and _has_default_batch(defaults):

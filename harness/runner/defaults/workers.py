@@ -122,7 +122,10 @@ def lower_workers_(defaults: Defaults, setup: Setup, most_workers: int, reason: 
     is_default = defaults.has(WORKERS) or (WORKERS in defaults.notes and not defaults.is_chosen(WORKERS))
     if not is_default or not _has_only_cores(setup.hardware):
         return setup
-    if setup.algorithm.takes == "own":  # the workers train clients or trials of their own
+    algorithm = setup.algorithm
+    if isinstance(algorithm, WithClients):  # each sampled client keeps its worker, and further workers would idle
+        most_workers = max(2, algorithm.wanted_workers or setup.num_workers)
+    elif algorithm.takes == "own":  # the workers train models of their own, as in a search
         return setup
     if most_workers >= setup.num_workers or not _can_run(setup, most_workers):
         return setup

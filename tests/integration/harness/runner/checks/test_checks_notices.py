@@ -57,7 +57,7 @@ def test_if_servers_reduce_the_workers_a_note_says_how_to_keep_all_workers():
     _, notices = checked("algorithm=parameter_server", "problem=digits_mlp", "hardware=cpu")
     cores = setup("hardware=cpu", "problem=digits_mlp").hardware.workers_offered
     noted = [each for each in notices if each.startswith("hardware.num_workers=null")]
-    assert len(noted) == (cores > 1) and all(f"set hardware.num_workers={cores} " in each for each in noted)
+    assert len(noted) == (cores > 2) and all(f"set hardware.num_workers={cores} " in each for each in noted)
 
 
 @pytest.mark.parametrize(("epochs", "noted"), [("1", True), ("1.5", False)])

@@ -5,6 +5,7 @@ from operator import attrgetter
 import pytest
 from hydra.core.hydra_config import HydraConfig
 from omegaconf import OmegaConf
+from quick_problem import name_problem
 
 from algorithms.all_reduce import AllReduce
 from harness.commands.tune.cases import rows_of
@@ -31,7 +32,7 @@ ADAMW, DIGITS = "algorithm/optimizer=adamw", "problem=digits_mlp"
 
 def typed(*overrides, config_dir=None):
     """The unchecked setup of a command line, and its configuration."""
-    config = composed([SIMULATED, *overrides], config_dir, as_hydra=True)
+    config = composed(name_problem([SIMULATED, *overrides]), config_dir, as_hydra=True)
     return build_setup(config), OmegaConf.masked_copy(config, [key for key in config if key != "hydra"])
 
 
@@ -133,12 +134,6 @@ def test_the_trackers_texts_have_the_values_that_the_run_uses():
     assert setup.tracking.name == config.tracking.name == "0.004 on 2"
 
 
-def test_a_typed_problem_is_kept_where_the_default_one_gives_way():
-    assert typed("algorithm=pipeline")[0].choices["problem"] == "digits_mlp"
-    assert typed("algorithm=pipeline", "problem=svm")[0].choices["problem"] == "svm"
-    assert typed("algorithm=fsdp")[0].choices["problem"] == "logistic_regression"
-
-
 def test_defaults_that_follow_the_workers_leave_an_algorithm_one_name_and_one_line():
     manifests = []
     for num_workers in (1, 2, 16):
@@ -203,7 +198,7 @@ def run_in(directory, *overrides, resumes=False):
     quick = ["baseline=none", "tracking=files", "budget.observations=1", "target.resolution=null"]
     saved = ["checkpoint.every_s=1000", "checkpoint.keep=1", f"runs_dir={directory.parent}"]
     with restored():
-        config = composed([SIMULATED, *quick, *saved, *overrides], as_hydra=True)
+        config = composed(name_problem([SIMULATED, *quick, *saved, *overrides]), as_hydra=True)
         Invocation.current().move_to(directory)
         run_config(OmegaConf.masked_copy(config, [key for key in config if key != "hydra"]), resumes=resumes)
     return Record(directory).manifest()

@@ -29,7 +29,7 @@ ADAM = ["problem.recipe.optimizer=adam", "problem.recipe.learning_rate=0.01", "p
         ("algorithm=all_reduce", 100, 0.2, 1.5),
         ("algorithm=gossip", 100, 0.2, 1.5),
         ("algorithm=fsdp", 100, 0.2, 1.5),
-        ("algorithm=pipeline", 600, 0.267, 2.3),
+        ("algorithm=pipeline", 150, 0.133, 1.2),
         ("algorithm=parameter_server algorithm.consistency=synchronous", 100, 0.2, 1.5),
         ("algorithm=parameter_server", 100, 0.0667, 1.5),
         ("algorithm=hogwild hardware=sim_numa2", 100, 0.0667, 1.5),

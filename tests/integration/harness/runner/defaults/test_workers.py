@@ -23,6 +23,9 @@ def build_cores(count):
         ("algorithm=parameter_server hardware.strict=true", 2, 1),
         ("algorithm=parameter_server", 4, 3),
         ("algorithm=parameter_server", 14, 8),
+        ("algorithm=federated", 2, 2),
+        ("algorithm=federated", 64, 4),
+        ("algorithm=federated algorithm/partition=dirichlet", 64, 10),
     ],
 )
 def test_real_cores_get_the_workers_that_the_critical_batch_can_use(build_machine, typed, cores, num_workers):
