@@ -16,6 +16,7 @@ On any processor, `steps_error` is 5% in the median and +11% at worst. The fit d
 import json
 import math
 import sys
+from dataclasses import replace
 from functools import cache, partial
 from statistics import geometric_mean, median
 from typing import Any
@@ -54,7 +55,9 @@ def row_of(name: str, batch: int, *more: str) -> Row:
 
 def best_of(row: Row, near: Tuned | None = None) -> Tuned:
     """Tune a row, running its trials one after another. The learning rate of `near` is tried first."""
-    search = tuned(row.question, near)  # a generator that yields lists of trials, and is sent their results
+    search = tuned(row.question)  # a generator that yields lists of trials, and is sent their results
+    if near is not None and near.time_s < math.inf:
+        search = tuned(replace(row.question, rate=near.best.rate), 2 * near.best.epochs)  # the batch has doubled
     return driven(search, lambda trials: list(map(run_trial, trials)))
 
 

@@ -1,21 +1,24 @@
 """Finds the settings that reach the target in the least time, such as the batch size or the period.
 
 One setting at a time moves along its grid for as long as that is faster. Each value gets its own learning rate (Shallue
-et al., arXiv:1811.03600), and one run on the hardware to measure its time. Values are compared with one seed, the same
-for all. Where that shows no clear gain, the two fastest values get further seeds at their best learning rates.
+et al., arXiv:1811.03600). Its first trial runs on the hardware, which gives the time of an epoch, and a batch size that
+is far behind in that trial gets no other. Values are compared with one seed, the same for all. Where that shows no
+clear gain, the two fastest values may get further seeds at their best learning rates.
 """
 
 import math
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from harness.tuning.learning_rate import CLOSE, SEEDS, UNLUCKY, BestRate, RateSearch
-from harness.tuning.trials import BATCH, RATE, Search, Settings, Trial, together
+from harness.tuning.learning_rate import CLOSE, SEEDS, UNLUCKY, BestRate, RateSearch, point_of, rate_at
+from harness.tuning.trials import BATCH, RATE, Result, Search, Settings, Trial, together
 
 FIRST_STEPS = 16  # the length in steps of the first trials, if no similar case is known
 BETTER = 0.98  # another value wins only if it takes less than this fraction of the best time
-CLEARLY = 0.75  # with one seed, a value leads only if it takes less than this fraction, since seeds vary by 10% or more
-SLOWER = 6.0  # a neighbouring value is given up after this multiple of the best value's epochs
+CLEARLY = 0.8  # with one seed, a value leads only if it takes less than this fraction, since seeds vary by 10% or more
+SLOWER = 3.0  # a neighbouring value is given up after this multiple of the best value's epochs
+PROMISING = 1.2  # a batch size gets its own rate if its first trial takes at most this multiple of the best time
+NEAR_ROOM = 2.0  # the first trials may take this multiple of the epochs that a similar case suggests
 _DECAYS = ("momentum", "outer_momentum", "beta1", "beta2")  # these average over 1 / (1 - value) steps
 
 
@@ -29,6 +32,7 @@ class Question:
         rate: the learning rate to start from.
         others: the other settings to tune, with the values to start from. Integers stay integers.
         step_epochs: the epochs of one step with these values.
+        least_batch: the smallest batch size to try.
     """
 
     case: Hashable
@@ -36,6 +40,7 @@ class Question:
     rate: float
     others: Settings
     step_epochs: float
+    least_batch: int = 1
 
 
 @dataclass(frozen=True)
@@ -46,14 +51,12 @@ class Tuned:
         others: the settings other than the learning rate.
         best: the result of the learning rate search with these settings.
         time_s: the time to the target as estimated from trials; infinite if it was missed. Picking the best biases it.
-        steps: the steps to the target with the starting values of `others`.
         tried: the time to the target for each value of `others` that was tried.
     """
 
     others: Settings
     best: BestRate
     time_s: float
-    steps: float = math.inf
     tried: Mapping[Settings, float] = field(default_factory=dict)
 
     @property
@@ -62,22 +65,25 @@ class Tuned:
         return (*self.others, (RATE, self.best.rate))
 
 
-def tuned(question: Question, near: Tuned | None = None) -> Search[Tuned]:
+def tuned(question: Question, near_epochs: float | None = None, confirms: bool = True) -> Search[Tuned]:
     """Search for the best settings.
 
     Args:
-        near: the result of a similar question, as for fewer workers. Its learning rate is tried first.
+        near_epochs: the epochs to expect, if the question starts from the result of a similar one.
+        confirms: whether the best settings get further seeds.
     """
-    start = _Candidate(question, question.others)
-    search = start.locate if question.others else start.run  # with other settings to tune, `_walk` adds the seeds later
-    if near is not None and near.time_s < math.inf:
-        yield from search(near.best.rate, 1.5 * near.steps * question.step_epochs, is_near=True)
+    if near_epochs is None:
+        start = _Candidate(question, question.others, question.rate, FIRST_STEPS * question.step_epochs, is_near=False)
     else:
-        yield from search(question.rate, FIRST_STEPS * question.step_epochs, is_near=False)
+        start = _Candidate(question, question.others, question.rate, NEAR_ROOM * near_epochs)
+        yield from start.probe(question.rate, NEAR_ROOM * near_epochs)
+    yield from start.locate()
     tried = [start]
-    best = (yield from _walk(tried)) if question.others else start.found
-    times = {candidate.others: candidate.found.time_s for candidate in tried}
-    return replace(best, steps=start.found.best.epochs / question.step_epochs, tried=times)
+    if confirms:
+        best = yield from _walk(tried)
+    else:
+        best = yield from _walk_with_one_seed(tried)
+    return replace(best, tried={candidate.others: candidate.found.time_s for candidate in tried})
 
 
 def neighbours(value: float) -> list[float]:
@@ -113,6 +119,9 @@ def _is_decay(key: str) -> bool:
 class _Candidate:
     """Values of the settings other than the learning rate, with the search for their learning rate.
 
+    Args:
+        rate, epochs, is_near: where that search starts; see `RateSearch.run`.
+
     Attributes:
         found: the best learning rate so far, and its time.
         first_s: the time to the target with the first seed, by which candidates are compared until they are confirmed.
@@ -121,30 +130,76 @@ class _Candidate:
 
     found: Tuned
 
-    def __init__(self, question: Question, others: Settings, most_epochs: float = math.inf) -> None:
+    def __init__(
+        self,
+        question: Question,
+        others: Settings,
+        rate: float,
+        epochs: float,
+        is_near: bool = True,
+        most_epochs: float = math.inf,
+    ) -> None:
         self.question = question
         self.others = others
         self.first_s = math.inf
         self.is_confirmed = False
-        self._search = RateSearch(question.cheap_case, others, most_epochs, is_brief=bool(others))
+        self._rate = rate
+        self._epochs = epochs
+        self._is_near = is_near
+        self._is_located = False
+        self._search = RateSearch(question.cheap_case, others, most_epochs, is_brief=is_near or bool(others))
+        self._probes: dict[Settings, Result] = {}  # the trials that `probe` has run
         self._epoch_s: float | None = None  # the time of an epoch on `question.case`, once it is known
 
-    def run(self, rate: float, epochs: float, is_near: bool) -> Search[None]:
-        """Run the whole search for the learning rate; see `RateSearch.run`."""
-        yield from self._time_rate((yield from self._search.run(rate, epochs, is_near)))
+    def probe(self, rate: float, epochs: float) -> Search[None]:
+        """Time one trial on the hardware. The search for the learning rate then starts at its rate."""
+        self._rate = rate_at(point_of(rate))
+        settings = (*self.others, (RATE, self._rate))
+        (result,) = yield [Trial(self.question.case, settings, SEEDS[0], float(f"{epochs:.3g}"))]
+        self._probes[settings] = result
+        if result.reached:
+            self._epoch_s = result.time_s / result.epochs
+        self.first_s = result.time_s
+        best = BestRate(self._rate, result.epochs, result, {self._rate: result.epochs})
+        self.found = Tuned(self.others, best, result.time_s)
 
-    def locate(self, rate: float, epochs: float, is_near: bool) -> Search[None]:
+    def locate(self) -> Search[None]:
         """Find the best learning rate with one seed; see `RateSearch.locate`."""
-        yield from self._time_rate((yield from self._search.locate(rate, epochs, is_near)))
+        best = yield from self._reuse_probes(self._search.locate(self._rate, self._epochs, self._is_near))
+        yield from self._time_rate(best)
         self.first_s = self.found.time_s
+        self._is_located = True
 
     def confirm(self) -> Search[None]:
         """Choose among the best learning rates with all seeds."""
-        yield from self._time_rate((yield from self._search.confirm()))
+        if not self._is_located:
+            yield from self.locate()
+        yield from self._time_rate((yield from self._reuse_probes(self._search.confirm())))
         self.is_confirmed = True
 
+    def _reuse_probes(self, search: Search[BestRate]) -> Search[BestRate]:
+        """Pass on the trials of a search, except those that a probe answers."""
+        try:
+            trials = next(search)
+            while True:
+                results = {trial: self._find_probe(trial) for trial in trials}
+                missing = [trial for trial, result in results.items() if result is None]
+                if missing:
+                    results |= zip(missing, (yield missing), strict=True)
+                trials = search.send([result for result in results.values() if result is not None])
+        except StopIteration as end:
+            best: BestRate = end.value
+            return best
+
+    def _find_probe(self, trial: Trial) -> Result | None:
+        result = self._probes.get(trial.settings) if trial.seed == SEEDS[0] else None
+        if result is None:
+            return None
+        has_held_target = result.reached and not result.is_cut_short
+        return result if has_held_target or result.spent_epochs >= trial.stop_epochs else None
+
     def _time_rate(self, best: BestRate) -> Search[None]:
-        """Set `found` to a learning rate and its time. If the trials ran on the cheap case, one more run times it."""
+        """Set `found` to a learning rate and its time. If no trial on the hardware has arrived, one more is run."""
         case = self.question.case
         has_timed_trials = case == self.question.cheap_case  # otherwise the trials have only counted epochs
         timed = best.first
@@ -154,6 +209,15 @@ class _Candidate:
             self._epoch_s = timed.time_s / timed.epochs if timed.reached else None
         time_s = math.inf if self._epoch_s is None or best.epochs == math.inf else self._epoch_s * best.epochs
         self.found = Tuned(self.others, best, time_s)
+
+
+def _walk_with_one_seed(tried: list[_Candidate]) -> Search[Tuned]:
+    """Return the settings that are fastest with the first seed. `tried` is as for `_walk`."""
+    (leader,) = tried
+    if leader.first_s < math.inf:
+        leader = yield from _descend(leader, tried)
+    fastest = min(tried, key=lambda candidate: candidate.first_s)
+    return fastest.found if fastest.first_s < BETTER * leader.first_s else leader.found
 
 
 def _walk(tried: list[_Candidate]) -> Search[Tuned]:
@@ -177,38 +241,57 @@ def _walk(tried: list[_Candidate]) -> Search[Tuned]:
 
 def _descend(best: _Candidate, tried: list[_Candidate]) -> Search[_Candidate]:
     """Move one setting at a time while a neighbour is clearly faster with one seed. New candidates go into `tried`."""
-    before = None
-    while before is not best:
+    settled: set[str] = set()  # the keys along which the best candidate cannot move
+    while len(settled) < len(best.others):
+        key = next(key for key, _ in best.others if key not in settled)
         before = best
-        for key, _ in best.others:
-            best = yield from _descend_along(key, best, tried)
+        best = yield from _descend_along(key, best, tried)
+        settled = settled | {key} if best is before else {key}
     return best
 
 
 def _descend_along(key: str, best: _Candidate, tried: list[_Candidate]) -> Search[_Candidate]:
-    """Move one setting for as long as a neighbour is clearly faster."""
+    """Move one setting for as long as a neighbour is clearly faster. If the larger one gains, the other is skipped."""
     while True:
-        candidates = []
-        searches = []
-        for others in _list_untried(best, key, tried):
-            batch_growth = dict(others)[key] / dict(best.others)[key] if key == BATCH else 1.0
-            best_rate = best.found.best
-            epochs = best_rate.epochs * max(1.0, batch_growth)  # a larger batch may need as many steps, so more epochs
-            rate = best_rate.rate * math.sqrt(batch_growth)  # a larger batch usually allows a larger rate
-            candidates.append(_Candidate(best.question, others, SLOWER * epochs))
-            searches.append(candidates[-1].locate(rate, 1.5 * epochs, is_near=True))
-        yield from together(searches)
-        tried += candidates
-        fastest = min(candidates, key=lambda candidate: candidate.first_s, default=best)
+        fastest = best
+        for others in reversed(_list_untried(best, key, tried)):
+            candidate = yield from _try_neighbour(best, others, key)
+            tried.append(candidate)
+            if candidate.first_s < BETTER * best.first_s:
+                fastest = candidate
+                break
         if fastest.first_s >= CLEARLY * best.first_s:
             return best
         best = fastest
 
 
+def _try_neighbour(best: _Candidate, others: Settings, key: str) -> Search[_Candidate]:
+    """Search for the learning rate of settings that differ from the best ones in one key, while they can win."""
+    rate = best.found.best.rate
+    epochs = best.found.best.epochs
+    if key != BATCH:
+        candidate = _Candidate(best.question, others, rate, NEAR_ROOM * epochs, most_epochs=SLOWER * epochs)
+        yield from candidate.probe(rate, NEAR_ROOM * epochs)
+        yield from candidate.locate()
+        return candidate
+    growth = dict(others)[BATCH] / dict(best.others)[BATCH]
+    limit = PROMISING * epochs * max(1.0, growth)  # twice the batch at best halves the time of an epoch
+    candidate = _Candidate(best.question, others, rate, limit, most_epochs=SLOWER * limit)
+    yield from candidate.probe(rate * math.sqrt(growth), limit)  # a larger batch usually allows a larger rate
+    if growth > 1 and candidate.first_s == math.inf:  # the rate may have been at its limit already
+        yield from candidate.probe(rate, limit)
+    if candidate.first_s <= PROMISING * best.first_s:
+        yield from candidate.locate()
+    return candidate
+
+
 def _list_untried(centre: _Candidate, key: str, tried: Sequence[_Candidate]) -> list[Settings]:
     """Return the settings that differ from a candidate's by one step of one setting, and have not been tried."""
     values = dict(centre.others)
-    near = [tuple((values | {key: value}).items()) for value in _list_next_values(key, values[key])]
+    next_values = _list_next_values(key, values[key])
+    if key == BATCH:
+        next_values = [value for value in next_values if value >= centre.question.least_batch]
+    near = [tuple((values | {key: value}).items()) for value in next_values]
     return [others for others in near if not any(_are_alike(others, candidate.others) for candidate in tried)]
 
 

@@ -20,9 +20,7 @@ docs/guides/tune.md."""
 
 def parsed(arguments: list[str]) -> argparse.Namespace:
     """Parse the arguments, and run all checks that do not need torch."""
-    about = (
-        "Tune the learning rate of each algorithm and of the sequential baseline, and compare them with fresh seeds."
-    )
+    about = "Tune the rate and batch of each algorithm and of the sequential baseline, and compare them on fresh seeds."
     parser = argparse.ArgumentParser(typed("tune"), description=about, epilog=_EPILOG, allow_abbrev=False)
     add = parser.add_argument
     add("settings", nargs="*", metavar="KEY=VALUES", help="such as algorithm=ddp,gossip hardware.num_workers=2,8")

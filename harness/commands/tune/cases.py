@@ -24,11 +24,12 @@ from harness.runner.data_turns import take_turn_to_load
 from harness.runner.identity import describe_run
 from harness.runner.prediction.checks import describe_lack_of_losses
 from harness.runner.setup import Setup
+from harness.settings.arguments import read_setting_key
 from harness.settings.composing import composed, quoted
 from harness.settings.invocation import replace_overrides
 from harness.settings.mistakes import MISTAKES, sentence
 from harness.tuning.settings import Question
-from harness.tuning.trials import RATE, Settings
+from harness.tuning.trials import BATCH, RATE, Settings
 
 WORKERS = "hardware.num_workers"
 CHEAPEST = ("hardware=sim_ethernet", "hardware/compute=fixed")  # the hardware that is quickest to simulate
@@ -126,12 +127,14 @@ def rows_of(
     config_dir: Path | None,
     hidden: Sequence[str] = (),
     restore: Callable[[Case], Case] | None = None,
+    tunes_batch: bool = False,
 ) -> tuple[list[Row], list[str]]:
     """Return the rows of a command line, and notes on the settings and combinations that are left out.
 
     Args:
         keys: the settings to tune in addition to the learning rate.
         restore: gives the case of a resumed tuning the settings that it had.
+        tunes_batch: whether the rows also tune their batch sizes, unless one is typed.
 
     Raises:
         UserError: if no combination can run, or if no row has one of the keys.
@@ -145,7 +148,7 @@ def rows_of(
     def make_row(overrides: Sequence[str], _: int) -> Row:
         distinctive = [word for word in overrides if word not in common]
         case = Case(tuple(overrides), folder, tuple(hidden))
-        return _build_row(restore(case) if restore else case, distinctive, keys)
+        return _build_row(restore(case) if restore else case, distinctive, keys, tunes_batch)
 
     fitted = fit_settings(everything, make_row)
     for combination in fitted:
@@ -212,9 +215,10 @@ def _expand_settings(settings: Sequence[str]) -> list[list[str]]:
     return expanded
 
 
-def _build_row(case: Case, distinctive: Sequence[str], keys: Sequence[str]) -> Row:
+def _build_row(case: Case, distinctive: Sequence[str], keys: Sequence[str], tunes_batch: bool) -> Row:
     """Check that a case can be tuned, and return its row. `distinctive` are the overrides that not all rows have."""
-    setup, _ = set_up_trial(case.config())
+    config = case.config()
+    setup, _ = set_up_trial(config)
     reason = describe_lack_of_losses(setup) if setup.problem.is_fake else why_not_tunable(setup)
     if reason:
         raise UserError(f"nothing can be tuned, since {reason}")
@@ -223,9 +227,19 @@ def _build_row(case: Case, distinctive: Sequence[str], keys: Sequence[str]) -> R
     # Asynchrony, shared memory and native kernels make the trained values depend on the machine.
     needs_machine = not algorithm.synchronous or algorithm.needs_shared_memory or algorithm.releases_gil(setup.problem)
     cheap = case if needs_machine else _find_cheapest_case(case, setup)
+    if tunes_batch and BATCH not in keys and "batch_size" in config.algorithm and _has_free_batch(case, setup):
+        keys = [BATCH, *keys]
     starts = _read_start_values(setup, keys)
-    question = Question(case, cheap, algorithm.learning_rate, starts, compute_step_epochs(setup))
+    # A batch size of 1 selects the problem's native kernel, which has another baseline.
+    least_batch = 1 if setup.problem.kernel is None else 2
+    question = Question(case, cheap, algorithm.learning_rate, starts, compute_step_epochs(setup), least_batch)
     return Row(case, cheap, setup, _drop_keys(distinctive, "algorithm", "hardware", WORKERS), question)
+
+
+def _has_free_batch(case: Case, setup: Setup) -> bool:
+    """Return whether no batch size was typed, and the run takes neither a native kernel's samples nor all at once."""
+    is_typed = any(read_setting_key(word) in (BATCH, "problem.minibatch_size") for word in case.overrides)
+    return not is_typed and setup.algorithm.batch_size > 0 and not setup.algorithm.releases_gil(setup.problem)
 
 
 def _find_cheapest_case(case: Case, setup: Setup) -> Case:

@@ -37,6 +37,7 @@ from harness.environment.whole_files import explain_unwritable, replace_text
 from harness.errors import UserError
 from harness.hidden_devices import keeps_devices
 from harness.records.canonical import to_json
+from harness.records.migrations.tunings import TUNES_BATCH
 from harness.records.own_steps import share_steps
 from harness.records.record import Record
 from harness.records.tracking import WandB
@@ -82,7 +83,10 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
         # Make the rows, on a compute node if they depend on its hardware.
         is_for_recipe = given.recipe and (folder is None or "--recipe" in read_arguments(folder)["arguments"])
         restore = StoredRows(folder).restore if folder else None
-        list_rows = partial(rows_of, keys=keys, config_dir=given.config_dir, hidden=hidden, restore=restore)
+        tunes_batch = read_arguments(folder)[TUNES_BATCH] if folder else not given.recipe  # a recipe lists its batches
+        list_rows = partial(
+            rows_of, keys=keys, config_dir=given.config_dir, hidden=hidden, restore=restore, tunes_batch=tunes_batch
+        )
         make_rows = partial(_make_rows, settings, list_rows, is_for_recipe)
         on_node = cluster.choose_caller([*settings, *hidden], given.config_dir) if cluster else None
         if on_node:
@@ -96,7 +100,8 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
         cluster_notes = cluster.list_notes(rows) if cluster else []
         for note in [*refused, *cluster_notes]:
             console.say(f"note: {note}")
-        folder = folder or begin(Path(rows[0].setup.settings.runs_dir), arguments, list_default_problems(rows))
+        runs_dir = Path(rows[0].setup.settings.runs_dir)
+        folder = folder or begin(runs_dir, arguments, list_default_problems(rows), tunes_batch)
         stack.enter_context(lock_folder(folder, "tuning"))
         stack.enter_context(share_steps(folder))
         try:

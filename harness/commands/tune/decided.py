@@ -64,18 +64,18 @@ def find_choice(journal: Journal, row: Row, folder: Path) -> Choice | None:
     first = min(final_runs, key=lambda trial: trial.seed)  # a retreat to a lower rate has higher seeds
     *others, (_, rate) = first.settings
     epochs = first.stop_epochs / RESERVE
-    tried = _average_epochs(journal, row.cheap, tuple(others))
+    tried = _average_epochs(journal, row, tuple(others))
     tried[rate] = epochs if tried.get(rate, math.inf) == math.inf else tried[rate]
     best = BestRate(rate, tried[rate], Result(epochs=tried[rate]), dict(sorted(tried.items())))
     # The trials' time only decides which baseline gets fresh seeds, and that has been decided.
     return Choice(row, Tuned(tuple(others), best, time_s=0.0), first.stop_epochs)
 
 
-def _average_epochs(journal: Journal, case: Case, others: Settings) -> dict[float, float]:
+def _average_epochs(journal: Journal, row: Row, others: Settings) -> dict[float, float]:
     """Return the mean epochs to the target for each rate that was tried with some settings; infinite after a miss."""
-    case = journal.identify(case)
+    cases = journal.identify(row.case), journal.identify(row.cheap)
     epochs_by_rate: dict[float, dict[int, float]] = {}  # the inner keys are the seeds, whose last trials count
     for trial, result in journal.list_trials():
-        if result is not None and trial.case == case and trial.settings[:-1] == others:
+        if result is not None and trial.case in cases and trial.settings[:-1] == others:
             epochs_by_rate.setdefault(dict(trial.settings)[RATE], {})[trial.seed] = result.epochs
     return {rate: geometric_mean(by_seed.values()) for rate, by_seed in epochs_by_rate.items()}

@@ -9,18 +9,24 @@ from harness.errors import UserError, require, unwritable
 from harness.records import mixed_loss
 from harness.records.canonical import to_json
 from harness.records.migrations import formats
-from harness.records.migrations.tunings import migrate_tuning_
+from harness.records.migrations.tunings import TUNES_BATCH, migrate_tuning_
 from harness.records.places import places_entry
 from harness.settings.folders import CONF, TUNING_FILE, folders
 
 MAY_CHANGE = ("runs_dir=", "hydra/", "hydra.")  # the overrides that may be added to `resume=`
 
 
-def begin(runs_dir: Path, arguments: Sequence[str], default_problems: Mapping[str, str] | None = None) -> Path:
+def begin(
+    runs_dir: Path,
+    arguments: Sequence[str],
+    default_problems: Mapping[str, str] | None = None,
+    tunes_batch: bool = True,
+) -> Path:
     """Make the folder of a new tuning. Save its arguments, and the paths by which it finds a project that has moved.
 
     Args:
         default_problems: the problems of the algorithms for which neither the user nor a preset has chosen one.
+        tunes_batch: whether the rows tune the batch sizes that are not typed.
 
     Raises:
         UserError: if the folder cannot be written.
@@ -31,6 +37,7 @@ def begin(runs_dir: Path, arguments: Sequence[str], default_problems: Mapping[st
         possible_paths = (argument.partition("=")[2] for argument in arguments)
         content: dict[str, Any] = {formats.KEY: formats.TUNING_FORMAT, "arguments": list(arguments)}
         content |= {mixed_loss.KEY: mixed_loss.AVERAGED, "default_problems": dict(default_problems or {})}
+        content[TUNES_BATCH] = tunes_batch
         _built_in, *users_config_folders = folders(arguments)
         content |= places_entry(folder, users_config_folders, possible_paths)
         (folder / TUNING_FILE).write_text(to_json(content, indent=2) + "\n", encoding="utf-8")

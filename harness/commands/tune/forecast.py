@@ -4,11 +4,11 @@ from collections import Counter
 from collections.abc import Hashable, Sequence
 
 from harness.commands.tune.cases import Case, Row
-from harness.tuning.trials import Trial
+from harness.tuning.trials import BATCH, Trial
 
-FIRST = 18  # the usual number of trials in the search for a learning rate
-NEAR = 13  # that number if the search starts from the best rate of fewer workers
-OTHER = 15  # the further trials for each other setting that is tuned
+BASELINE = 20  # the usual number of trials in the search for a baseline's settings
+ROW = 7  # that number for a row that tunes its learning rate, and perhaps its batch size
+OTHER = 8  # the further trials for each other setting that a row tunes
 UNFINISHED = 3  # a search that has exceeded its usual number is expected to need this many more
 
 
@@ -21,14 +21,13 @@ class Forecast:
         self._searches: list[tuple[Row, int]] = []  # the unfinished rows, with their usual numbers of trials
         self._final_runs = 0
 
-    def plan(self, chains: Sequence[Sequence[Row]], final_runs: int) -> None:
-        """Expect a search for each row, which starts from the row before it in its chain, and then the final runs."""
+    def plan(self, rows: Sequence[Row], final_runs: int) -> None:
+        """Expect a search for each row, and then the final runs."""
         self._final_runs = final_runs
         self._searches = []
-        for chain in chains:
-            for place, row in enumerate(chain):
-                rate_trials = NEAR if place else FIRST
-                self._searches.append((row, rate_trials + OTHER * len(row.question.others)))
+        for row in rows:
+            num_others = sum(key != BATCH for key, _ in row.question.others)
+            self._searches.append((row, BASELINE if row.case.is_sequential else ROW + OTHER * num_others))
 
     def finish(self, row: Row) -> None:
         """Expect no further trial of a row's search."""

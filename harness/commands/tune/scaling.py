@@ -1,7 +1,7 @@
 """How each synchronous algorithm scales: its critical batch size, and predictions for other numbers of workers.
 
-A prediction keeps the problem, target, machine and per-worker batch size. Its number of steps comes from the fit, and
-their time from a simulation of that many steps. Real machines get no predicted time.
+A prediction keeps the problem, target and machine, and the per-worker batch size of the nearest row. Its number of
+steps comes from the fit, and their time from a simulation of that many steps. Real machines get no predicted time.
 """
 
 import math
@@ -15,7 +15,7 @@ from harness.commands.tune.study import grouped
 from harness.compare.grouping.statistics import CONFIDENCE, student
 from harness.tuning.critical_batch import CriticalBatch, fitted
 from harness.tuning.learning_rate import SEEDS
-from harness.tuning.trials import RATE, Search, Trial, together
+from harness.tuning.trials import BATCH, RATE, Search, Trial, together
 
 BEYOND = 2  # predictions go this factor above the most workers that were tuned, and below the smallest measured batch
 
@@ -61,18 +61,24 @@ def _fit_scaling(rows: Sequence[Measured], contest: Contest) -> Search[Scaling]:
         epochs = [epoch for (epoch,) in row.samples("stat/epochs_to_target")]
         steps.setdefault(row.global_batch, [epoch * setup.problem.num_samples / row.global_batch for epoch in epochs])
     scaling = Scaling(rows, steps, fit=fitted(steps, partial(student, CONFIDENCE)))  # with intervals by Student's t
-    # Predictions need rows that differ only in workers and rate, and in which each worker takes its own batch.
-    variants = {(row.winner.settings[:-1], row.global_batch / row.num_workers) for row in rows}  # [:-1] omits the rate
-    has_batch_per_worker = rows[0].global_batch == rows[0].batch_size * rows[0].num_workers
+    # Predictions need rows that differ only in workers, batch and rate, and in which each worker takes its own batch.
+    variants = set()
+    for row in rows:
+        variants.add(tuple(setting for setting in row.winner.settings if setting[0] not in (BATCH, RATE)))
+    has_batch_per_worker = all(row.global_batch == row.batch_size * row.num_workers for row in rows)
     is_predictable = len(variants) == 1 and has_batch_per_worker
     if scaling.fit is None or not scaling.fit.holds or not is_predictable:
         return scaling
     highest_power = math.floor(math.log2(BEYOND * rows[-1].num_workers))
     untuned_counts = sorted({2**power for power in range(1, highest_power + 1)} - {row.num_workers for row in rows})
     smallest_batch = min(steps) / BEYOND
-    counts = [count for count in untuned_counts if count * rows[0].batch_size >= smallest_batch]
+    counts = [count for count in untuned_counts if count * _find_nearest(rows, count).batch_size >= smallest_batch]
     predictions = yield from together([_predict_entry(count, rows, scaling.fit, contest.baseline) for count in counts])
     return replace(scaling, predictions=predictions)
+
+
+def _find_nearest(rows: Sequence[Measured], count: int) -> Measured:
+    return min(rows, key=lambda row: abs(math.log(row.num_workers / count)))
 
 
 def _select_comparable_baseline(row: Measured, baseline: Measured | None) -> list[Measured]:
@@ -89,13 +95,14 @@ def _predict_entry(
 ) -> Search[Entry]:
     """Predict the entry for `count` workers: the fit gives the steps, and one simulated trial gives their time."""
     row = rows[0].winner.row
-    batch = count * rows[0].batch_size
+    nearest = _find_nearest(rows, count)
+    batch = count * nearest.batch_size
     steps = fit.steps(batch)
     time_s = None
     epochs = steps * batch / row.setup.problem.num_samples
     if not row.case.is_real:
         rate = min(dict(tuned.winner.settings)[RATE] for tuned in rows) / 2  # it is only timed, but must not diverge
-        settings = (*rows[0].winner.settings[:-1], (RATE, rate))  # the rate is always the last setting
+        settings = (*nearest.winner.settings[:-1], (RATE, rate))  # the rate is always the last setting
         case = replace(row.case.with_workers(count), steps=math.ceil(steps))
         (timed,) = yield [Trial(case, settings, seed=SEEDS[0], stop_epochs=math.inf)]  # the caller sends its result
         time_s = timed.time_s * epochs / timed.epochs if timed.reached else None  # `reached`: it ran without failing

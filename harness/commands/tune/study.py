@@ -1,8 +1,8 @@
 """The whole tuning as one search: tune all rows and their baselines, then run the winners with fresh seeds.
 
 The values of a synchronous algorithm do not depend on the hardware. So its trials run once for all machines, on the
-quickest simulation, and only the best are timed on each machine. Asynchronous algorithms, native kernels and real GPUs
-have all their trials on their own machine.
+quickest simulation, and only one for each batch size is timed on each machine. Asynchronous algorithms, native kernels
+and real GPUs have all their trials on their own machine. A baseline is tuned before its rows, which start from it.
 
 If a fresh seed misses the target within five times the epochs of the trials, the next smaller learning rate runs with
 other seeds. That happens at most twice.
@@ -14,11 +14,12 @@ from dataclasses import dataclass, replace
 from itertools import count, groupby
 from pathlib import Path
 
-from harness.commands.tune.cases import Row, baselines_of
+from harness.commands.tune.cases import Row, group_by_baseline
 from harness.commands.tune.decided import Choice, find_choice
 from harness.commands.tune.executing import as_overrides
 from harness.commands.tune.forecast import Forecast
 from harness.commands.tune.journal import Journal
+from harness.commands.tune.starts import start_near
 from harness.runner.baselines.tuned import RESERVE
 from harness.tuning.learning_rate import point_of, rate_at
 from harness.tuning.settings import Tuned, tuned
@@ -26,6 +27,8 @@ from harness.tuning.trials import RATE, Result, Search, Settings, Trial, togethe
 
 RETREATS = 2  # the most times that a winner's learning rate is lowered because a fresh seed has missed the target
 OTHER_SEEDS = 100  # added to the seeds whenever the rate is lowered, since the earlier seeds have influenced the choice
+
+type Choose = Callable[[Row, Search[Tuned]], Search[Choice]]  # runs a row's search, unless the journal has its choice
 
 
 @dataclass(frozen=True)
@@ -59,24 +62,39 @@ def study(
         folder: the folder for the records of the final runs.
         forecast: is told which searches there are, and when each has finished.
     """
-    baselines = baselines_of(rows)
-    choices = list(filter(None, (find_choice(journal, row, folder) for row in [*baselines, *rows])))
-    decided_contests = {choice.row.contest for choice in choices if choice.row.case.is_sequential}
-    open_rows = [row for row in rows if not any(row is choice.row for choice in choices)]
-    all_series = grouped(open_rows, lambda row: row.series)
-    chains = [sorted(series, key=lambda row: row.setup.num_workers) for series in all_series]
-    chains += [[row] for row in baselines if row.contest not in decided_contests]
+    groups = group_by_baseline(rows)
+    all_rows = [*(baseline for baseline, _ in groups), *rows]
+    stored = [find_choice(journal, row, folder) for row in all_rows]
+    decided = {choice.row.case: choice for choice in stored if choice is not None}
+    decided_contests = {choice.row.contest for choice in decided.values() if choice.row.case.is_sequential}
+    open_rows = [row for row in rows if row.case not in decided]
+    for baseline, matched in groups:  # a baseline that has lost is searched only as the start of its rows
+        is_start = any(row.case not in decided for row in matched)
+        if baseline.case not in decided and (is_start or baseline.contest not in decided_contests):
+            open_rows.append(baseline)
     numbers = count(1)
-    total = sum(map(len, chains))
-    forecast.plan(chains, final_runs=seeds * (len(rows) + len({row.contest for row in rows})))
+    forecast.plan(open_rows, final_runs=seeds * (len(rows) + len({row.contest for row in rows})))
 
-    def report(row: Row, best: Tuned) -> None:
+    def choose(row: Row, search: Search[Tuned]) -> Search[Choice]:
+        if row.case in decided:
+            return decided[row.case]
+        best = yield from search
         forecast.finish(row)
         settings = " ".join(as_overrides(best.settings)) if best.time_s < math.inf else "no trial has won"
-        say(f"tuned {next(numbers)} of {total}: {row}, {settings}")
+        say(f"tuned {next(numbers)} of {len(open_rows)}: {row}, {settings}")
+        epochs = best.best.epochs if best.time_s < math.inf else math.inf
+        return Choice(row, best, float(f"{RESERVE * epochs:.3g}"))
 
-    for chain in (yield from together([_tune_in_turn(chain, report) for chain in chains])):
-        choices += chain
+    choices = []
+    searches = []
+    for baseline, matched in groups:
+        if baseline.case in decided or any(baseline is row for row in open_rows):
+            has_rivals = sum(other.contest == baseline.contest for other, _ in groups) > 1
+            searches.append(_tune_group(baseline, matched, has_rivals, choose))
+        else:
+            choices += [decided[row.case] for row in matched]
+    for of_group in (yield from together(searches)):  # a `Search` yields lists of trials, and is sent their results
+        choices += of_group
     # Only the fastest baseline of each contest runs with fresh seeds.
     by_contest = grouped(
         [choice for choice in choices if choice.row.case.is_sequential], lambda choice: choice.row.contest
@@ -92,14 +110,44 @@ def grouped[Item](items: Iterable[Item], key: Callable[[Item], tuple]) -> list[l
     return [list(group) for _, group in groupby(sorted(items, key=key), key)]
 
 
-def _tune_in_turn(rows: Sequence[Row], report: Callable[[Row, Tuned], None]) -> Search[list[Choice]]:
-    """Tune rows one after the other; each search starts at the best learning rate of the row with fewer workers."""
-    choices: list[Choice] = []
-    for row in rows:
-        best = yield from tuned(row.question, choices[-1].tuned if choices else None)
-        choices.append(Choice(row, best, float(f"{RESERVE * best.best.epochs:.3g}")))
-        report(row, best)
+def _tune_group(baseline: Row, rows: Sequence[Row], has_rivals: bool, choose: Choose) -> Search[list[Choice]]:
+    """Tune a baseline, and then the rows that it matches.
+
+    Args:
+        has_rivals: whether other baselines have its target, which may then come from another optimizer.
+    """
+    learning = baseline.setup.taken_from
+    if learning is None or has_rivals:
+        search = tuned(baseline.question)
+    else:  # one worker has passed the target halfway through that training
+        search = tuned(replace(baseline.question, rate=learning.rate), learning.epochs / 2)
+    sequential = yield from choose(baseline, search)
+    choices = [sequential]
+    all_series = grouped(rows, lambda row: row.series)  # each keeps the order of the numbers of workers
+    for of_series in (yield from together([_tune_in_turn(series, sequential, choose) for series in all_series])):
+        choices += of_series
     return choices
+
+
+def _tune_in_turn(rows: Sequence[Row], sequential: Choice, choose: Choose) -> Search[list[Choice]]:
+    """Tune rows one after the other. The first search starts from the baseline, and each other from the last result."""
+    choices = []
+    near = sequential
+    for row in rows:
+        choice = yield from choose(row, _tune_row(row, near))
+        choices.append(choice)
+        if choice.tuned.time_s < math.inf:
+            near = choice
+    return choices
+
+
+def _tune_row(row: Row, near: Choice) -> Search[Tuned]:
+    """Search for a row's settings. Its trials go to further seeds only if the learning rate is all that it tunes."""
+    question, epochs = start_near(row, near)
+    best = yield from tuned(question, epochs, confirms=not question.others)
+    if best.time_s == math.inf and question.others != row.question.others:  # the row may refuse the other's batch
+        best = yield from tuned(row.question, confirms=False)
+    return best
 
 
 def _run_fresh_seeds(choice: Choice, num_seeds: int, folder: Path, say: Callable[[str], None]) -> Search[Winner]:

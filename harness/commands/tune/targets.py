@@ -58,7 +58,8 @@ def _find_easiest_learning(rows: Sequence[Row], journal: Journal) -> Search[Lear
     target = rows[0].setup.settings.target
     searches = []
     for row in baselines_of(rows):
-        searches.append(find_best_learning(row.cheap, target, row.question.rate, count_budget_epochs(row.setup)))
+        epochs = count_budget_epochs(row.setup)
+        searches.append(find_best_learning(row.cheap, target, row.question.rate, epochs, row.question.step_epochs))
     learnings = yield from together(searches)
     choose = min if target.rises else max
     return choose(learnings, key=lambda learning: learning.level)

@@ -13,7 +13,7 @@ KEY = "format"  # the files of releases up to 0.20 lack this key, and have forma
 # Raise a number when an earlier release would misread the file, so that such a release refuses it.
 MANIFEST_FORMAT = 2  # it holds for the other files of the run too
 SWEEP_FORMAT = 2
-TUNING_FORMAT = 2
+TUNING_FORMAT = 3
 
 type Release = tuple[int, ...]  # such as (0, 7)
 

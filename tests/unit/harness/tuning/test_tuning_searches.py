@@ -128,11 +128,27 @@ def test_settings_with_which_a_further_seed_misses_the_target_do_not_win():
     usual = machine()
 
     def run(trials):
-        misses = [dict(trial.settings)[BATCH] != 8 and trial.seed != SEEDS[0] for trial in trials]
+        misses = [dict(trial.settings)[BATCH] != 16 and trial.seed != SEEDS[0] for trial in trials]
         return [Result(error="nan") if miss else result for miss, result in zip(misses, usual(trials), strict=True)]
 
-    found = driven(tuned(question(0.1, (BATCH, 16))), run)
-    assert dict(found.others)[BATCH] == 8 and found.time_s < math.inf
+    found = driven(tuned(question(0.1, (BATCH, 32))), run)
+    assert dict(found.others)[BATCH] == 16 and found.time_s < math.inf
+
+
+@pytest.mark.parametrize(("start", "most_trials"), [(32, 12), (4, 24), (256, 24)])
+def test_a_search_from_a_near_result_finds_a_good_batch_size_with_few_trials_and_one_seed(start, most_trials):
+    asked = []
+
+    def run(trials):
+        asked.extend(trials)
+        return machine()(trials)
+
+    near = Question("timed", "cheap", 0.5, ((BATCH, start),), start / SAMPLES)
+    found = driven(tuned(near, steps_of(0.5, start, 1.3) * start / SAMPLES, confirms=False), run)
+    assert dict(found.others)[BATCH] in (16, 32, 64)  # these are within 12% of the least time
+    assert len(asked) <= most_trials and {trial.seed for trial in asked} == {SEEDS[0]}
+    held = [trial.settings for trial in asked if machine()([trial])[0].reached]
+    assert len(held) == len(set(held))  # the trial that times a batch size also counts for its rate
 
 
 @pytest.mark.parametrize(

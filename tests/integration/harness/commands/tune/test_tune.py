@@ -20,6 +20,7 @@ from harness.commands.tune.arguments import parsed
 from harness.commands.tune.cases import baselines_of, rows_of
 from harness.errors import UserError
 from harness.records.index import RunIndex
+from harness.settings.invocation import replace_overrides
 
 TUNE = "harness.commands.tune"
 EASY = (
@@ -144,6 +145,20 @@ def test_synchronous_algorithms_share_their_trials_among_machines_and_asynchrono
 
 
 @pytest.mark.parametrize(
+    ("settings", "tuned"),
+    [
+        ([], ["algorithm.batch_size"]),
+        (["algorithm.batch_size=8"], []),
+        (["problem.minibatch_size=8"], []),
+        (["algorithm=hogwild", "hardware=sim_numa2"], []),
+    ],
+)
+def test_a_row_tunes_its_batch_unless_that_is_typed_or_a_native_kernel_runs(settings, tuned):
+    (row,), _ = rows_of(replace_overrides(SMALL[:-1], settings), [], None, tunes_batch=True)
+    assert [key for key, _ in row.question.others] == tuned
+
+
+@pytest.mark.parametrize(
     ("settings", "keys", "said"),
     [
         (["seed=0,1"], [], "seed must have one value, got 2: use --seeds N"),
@@ -193,4 +208,5 @@ def test_a_users_model_is_tuned_from_python_with_an_extra_setting(tmp_path):
     settings = "algorithm=local_sgd", "hardware=sim_wan", "hardware.num_workers=2", "target.loss=0.01", "tracking=none"
     (entry,) = twinclock.tune(*settings, model=model, dataset=data, tune=["period"], seeds=2, jobs=1, quiet=True)
     assert 0.1 < entry["learning_rate"] < 1  # the Hessian is about 2 I, so that a step of 1 diverges
-    assert entry["tuned"].keys() == {"algorithm.period", "algorithm.learning_rate"} and entry["speedup"] < math.inf
+    assert entry["tuned"].keys() == {"algorithm.batch_size", "algorithm.period", "algorithm.learning_rate"}
+    assert entry["speedup"] < math.inf
