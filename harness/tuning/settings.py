@@ -2,22 +2,23 @@
 
 One setting at a time moves along its grid for as long as that is faster. Each value gets its own learning rate (Shallue
 et al., arXiv:1811.03600). Its first trial runs on the hardware, which gives the time of an epoch, and a batch size that
-is far behind in that trial gets no other. Values are compared with one seed, the same for all. Where that shows no
-clear gain, the two fastest values may get further seeds at their best learning rates.
+is behind in that trial gets no other. Values are compared with one seed, the same for all, since the time changes
+little near the best one.
 """
 
 import math
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from harness.tuning.learning_rate import CLOSE, SEEDS, UNLUCKY, BestRate, RateSearch, point_of, rate_at
-from harness.tuning.trials import BATCH, RATE, Result, Search, Settings, Trial, together
+from harness.tuning.learning_rate import SEEDS, UNLUCKY, BestRate, RateSearch, point_of, rate_at
+from harness.tuning.trials import BATCH, RATE, Result, Search, Settings, Trial
 
 FIRST_STEPS = 16  # the length in steps of the first trials, if no similar case is known
 BETTER = 0.98  # another value wins only if it takes less than this fraction of the best time
-CLEARLY = 0.8  # with one seed, a value leads only if it takes less than this fraction, since seeds vary by 10% or more
+CLEARLY = 0.85  # a setting moves further only after a step to less than this fraction, since seeds vary by 10%
 SLOWER = 3.0  # a neighbouring value is given up after this multiple of the best value's epochs
-PROMISING = 1.2  # a batch size gets its own rate if its first trial takes at most this multiple of the best time
+PROMISING = 1.15  # a batch size gets its own rate if its first trial takes at most this multiple of the best time
+PROBE_ROOM = 1.2  # that trial is given up after this multiple of the most epochs with which it could win
 NEAR_ROOM = 2.0  # the first trials may take this multiple of the epochs that a similar case suggests
 _DECAYS = ("momentum", "outer_momentum", "beta1", "beta2")  # these average over 1 / (1 - value) steps
 
@@ -70,7 +71,7 @@ def tuned(question: Question, near_epochs: float | None = None, confirms: bool =
 
     Args:
         near_epochs: the epochs to expect, if the question starts from the result of a similar one.
-        confirms: whether the best settings get further seeds.
+        confirms: whether the best learning rates of the best settings get further seeds.
     """
     if near_epochs is None:
         start = _Candidate(question, question.others, question.rate, FIRST_STEPS * question.step_epochs, is_near=False)
@@ -79,11 +80,17 @@ def tuned(question: Question, near_epochs: float | None = None, confirms: bool =
         yield from start.probe(question.rate, NEAR_ROOM * near_epochs)
     yield from start.locate()
     tried = [start]
+    best = start
+    if start.found.time_s < math.inf:
+        best = yield from _descend(start, tried)
     if confirms:
-        best = yield from _walk(tried)
-    else:
-        best = yield from _walk_with_one_seed(tried)
-    return replace(best, tried={candidate.others: candidate.found.time_s for candidate in tried})
+        rivals = [candidate for candidate in tried if candidate is not best and candidate.found.time_s < math.inf]
+        rivals.sort(key=lambda candidate: candidate.found.time_s)
+        yield from best.confirm()
+        while best.found.time_s == math.inf and rivals:  # a further seed has missed the target
+            best = rivals.pop(0)
+            yield from best.confirm()
+    return replace(best.found, tried={candidate.others: candidate.found.time_s for candidate in tried})
 
 
 def neighbours(value: float) -> list[float]:
@@ -124,8 +131,6 @@ class _Candidate:
 
     Attributes:
         found: the best learning rate so far, and its time.
-        first_s: the time to the target with the first seed, by which candidates are compared until they are confirmed.
-        is_confirmed: whether `found` is over all seeds of the trials.
     """
 
     found: Tuned
@@ -141,8 +146,6 @@ class _Candidate:
     ) -> None:
         self.question = question
         self.others = others
-        self.first_s = math.inf
-        self.is_confirmed = False
         self._rate = rate
         self._epochs = epochs
         self._is_near = is_near
@@ -159,7 +162,6 @@ class _Candidate:
         self._probes[settings] = result
         if result.reached:
             self._epoch_s = result.time_s / result.epochs
-        self.first_s = result.time_s
         best = BestRate(self._rate, result.epochs, result, {self._rate: result.epochs})
         self.found = Tuned(self.others, best, result.time_s)
 
@@ -167,7 +169,6 @@ class _Candidate:
         """Find the best learning rate with one seed; see `RateSearch.locate`."""
         best = yield from self._reuse_probes(self._search.locate(self._rate, self._epochs, self._is_near))
         yield from self._time_rate(best)
-        self.first_s = self.found.time_s
         self._is_located = True
 
     def confirm(self) -> Search[None]:
@@ -175,7 +176,6 @@ class _Candidate:
         if not self._is_located:
             yield from self.locate()
         yield from self._time_rate((yield from self._reuse_probes(self._search.confirm())))
-        self.is_confirmed = True
 
     def _reuse_probes(self, search: Search[BestRate]) -> Search[BestRate]:
         """Pass on the trials of a search, except those that a probe answers."""
@@ -211,58 +211,20 @@ class _Candidate:
         self.found = Tuned(self.others, best, time_s)
 
 
-def _walk_with_one_seed(tried: list[_Candidate]) -> Search[Tuned]:
-    """Return the settings that are fastest with the first seed. `tried` is as for `_walk`."""
-    (leader,) = tried
-    if leader.first_s < math.inf:
-        leader = yield from _descend(leader, tried)
-    fastest = min(tried, key=lambda candidate: candidate.first_s)
-    return fastest.found if fastest.first_s < BETTER * leader.first_s else leader.found
-
-
-def _walk(tried: list[_Candidate]) -> Search[Tuned]:
-    """Return the fastest settings. The walk starts at the only candidate in `tried`, and appends each one it tries."""
-    (best,) = tried
-    while best.found.time_s < math.inf:
-        leader = yield from _descend(best, tried)
-        finalists = _list_finalists(leader, tried)
-        yield from together([finalist.confirm() for finalist in finalists if not finalist.is_confirmed])
-        confirmed = [candidate for candidate in tried if candidate.is_confirmed]
-        fastest = min(confirmed, key=lambda candidate: candidate.found.time_s)
-        best = fastest if fastest.found.time_s < BETTER * leader.found.time_s else leader
-        # If a further seed has missed the target, the next fastest candidate is confirmed.
-        while best.found.time_s == math.inf and (unconfirmed := _list_unconfirmed(tried)):
-            best = unconfirmed[0]
-            yield from best.confirm()
-        if not any(_list_untried(best, key, tried) for key, _ in best.others):  # more seeds may have moved the best
-            break
-    return best.found
-
-
 def _descend(best: _Candidate, tried: list[_Candidate]) -> Search[_Candidate]:
-    """Move one setting at a time while a neighbour is clearly faster with one seed. New candidates go into `tried`."""
-    settled: set[str] = set()  # the keys along which the best candidate cannot move
+    """Move one setting at a time while that is clearly faster, and return the best candidate. All go into `tried`."""
+    settled: set[str] = set()  # the keys along which the best candidate does not move further
     while len(settled) < len(best.others):
         key = next(key for key, _ in best.others if key not in settled)
-        before = best
-        best = yield from _descend_along(key, best, tried)
-        settled = settled | {key} if best is before else {key}
-    return best
-
-
-def _descend_along(key: str, best: _Candidate, tried: list[_Candidate]) -> Search[_Candidate]:
-    """Move one setting for as long as a neighbour is clearly faster. If the larger one gains, the other is skipped."""
-    while True:
-        fastest = best
-        for others in reversed(_list_untried(best, key, tried)):
+        before_s = best.found.time_s
+        for others in reversed(_list_untried(best, key, tried)):  # if the larger value gains, the smaller one will not
             candidate = yield from _try_neighbour(best, others, key)
             tried.append(candidate)
-            if candidate.first_s < BETTER * best.first_s:
-                fastest = candidate
+            if candidate.found.time_s < BETTER * before_s:
+                best = candidate
                 break
-        if fastest.first_s >= CLEARLY * best.first_s:
-            return best
-        best = fastest
+        settled = set() if best.found.time_s < CLEARLY * before_s else settled | {key}
+    return best
 
 
 def _try_neighbour(best: _Candidate, others: Settings, key: str) -> Search[_Candidate]:
@@ -275,12 +237,12 @@ def _try_neighbour(best: _Candidate, others: Settings, key: str) -> Search[_Cand
         yield from candidate.locate()
         return candidate
     growth = dict(others)[BATCH] / dict(best.others)[BATCH]
-    limit = PROMISING * epochs * max(1.0, growth)  # twice the batch at best halves the time of an epoch
+    limit = PROBE_ROOM * epochs * max(1.0, growth)  # twice the batch at best halves the time of an epoch
     candidate = _Candidate(best.question, others, rate, limit, most_epochs=SLOWER * limit)
     yield from candidate.probe(rate * math.sqrt(growth), limit)  # a larger batch usually allows a larger rate
-    if growth > 1 and candidate.first_s == math.inf:  # the rate may have been at its limit already
+    if growth > 1 and candidate.found.time_s == math.inf:  # the rate may have been at its limit already
         yield from candidate.probe(rate, limit)
-    if candidate.first_s <= PROMISING * best.first_s:
+    if candidate.found.time_s <= PROMISING * best.found.time_s:
         yield from candidate.locate()
     return candidate
 
@@ -299,16 +261,3 @@ def _are_alike(first: Settings, second: Settings) -> bool:
     """Return whether two settings differ only by rounding. Decays such as 0.99 and 0.995 are compared as 1 - value."""
     pairs = ((1 - a, 1 - b) if _is_decay(key) else (a, b) for (key, a), (_, b) in zip(first, second, strict=True))
     return all(math.isclose(a, b, rel_tol=0.02) for a, b in pairs)
-
-
-def _list_finalists(leader: _Candidate, tried: Sequence[_Candidate]) -> list[_Candidate]:
-    """Return the candidates that deserve more seeds: the leader, and its fastest unconfirmed rival if close."""
-    rivals = [candidate for candidate in _list_unconfirmed(tried) if candidate is not leader]
-    is_close = bool(rivals) and rivals[0].first_s <= CLOSE * leader.first_s
-    return [leader, rivals[0]] if is_close else [leader]
-
-
-def _list_unconfirmed(tried: Sequence[_Candidate]) -> list[_Candidate]:
-    """Return the candidates that have reached the target but have had only one seed, the fastest first."""
-    unconfirmed = (candidate for candidate in tried if candidate.first_s < math.inf and not candidate.is_confirmed)
-    return sorted(unconfirmed, key=lambda candidate: candidate.first_s)

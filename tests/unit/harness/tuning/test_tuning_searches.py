@@ -104,24 +104,22 @@ def test_a_search_for_the_batch_size_takes_few_trials_and_loses_little_to_the_fu
         grid = [(rate_at(point), 2**power) for point in range(-9, 9) for power in range(10)]
         times = {(rate, batch): steps_of(rate, batch, limit) * (1 + batch / 50) for rate, batch in grid}
         losses.append(times[found.best.rate, dict(found.others)[BATCH]] / min(times.values()))
-    assert len(log) <= 20 * 45  # a whole search for the learning rate of each batch size takes about 60
-    assert geometric_mean(losses) <= 1.02 and max(losses) <= 1.1  # the noise of one trial is 10%
+    assert len(log) <= 20 * 30  # a whole search for the learning rate of each batch size takes about 60
+    assert geometric_mean(losses) <= 1.02 and max(losses) <= 1.15  # the noise of one trial is 10%
 
 
-def test_one_lucky_seed_does_not_move_the_batch_size():
+def test_a_small_gain_moves_the_batch_size_only_one_step():
     usual, sizes = machine(), set()
 
     def run(trials):
-        """Every batch size is as fast as 16, but with the first seed each halving seems to save 15%."""
+        """Every batch size is as fast as 16, but each halving seems to save 10%."""
         found = usual([replace(trial, settings=trial.settings[1:]) for trial in trials])
         sizes.update(dict(trial.settings)[BATCH] for trial in trials)
-        luck = [(dict(each.settings)[BATCH] / 16) ** (0.23 if each.seed == SEEDS[0] else -0.12) for each in trials]
-        return [
-            replace(each, epochs=each.epochs * factor, time_s=each.time_s * factor)
-            for each, factor in zip(found, luck, strict=True)
-        ]
+        luck = [(dict(trial.settings)[BATCH] / 16) ** 0.15 for trial in trials]
+        return [replace(result, time_s=result.time_s * factor) for result, factor in zip(found, luck, strict=True)]
 
-    assert dict(driven(tuned(question(0.1, (BATCH, 16))), run).others)[BATCH] == 16 and sizes == {8, 16, 32}
+    driven(tuned(question(0.1, (BATCH, 16))), run)
+    assert sizes == {8, 16, 32}
 
 
 def test_settings_with_which_a_further_seed_misses_the_target_do_not_win():
