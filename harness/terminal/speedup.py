@@ -8,8 +8,19 @@ from harness.terminal.numbers import format_estimate, written
 
 AGE = "speedup/baseline_age_s"
 FAIR = "for a fair comparison: "  # in the fix of a caveat, the command that tunes the run follows these words
+RATE_SOURCE = "run/rate_source"  # who has chosen the learning rate: "user", "problem" or "search"
 NOTABLE_MARGIN = 0.12  # the first line leaves out a narrower interval, unless it includes 1
 EXACT_MARGIN = 0.01  # only a number with a smaller margin gets three digits
+
+
+def has_users_rate(summary: Mapping[str, Any]) -> bool:
+    """Return whether the user has typed or written a run's learning rate."""
+    return summary.get(RATE_SOURCE) == "user"
+
+
+def has_suited_rate(summary: Mapping[str, Any]) -> bool:
+    """Return whether a run and its baseline have searched rates or their problem's, which leave no such doubt."""
+    return summary.get(RATE_SOURCE) in ("problem", "search")
 
 
 def describe_speedup(summary: dict[str, Any]) -> str:
@@ -21,6 +32,8 @@ def describe_speedup(summary: dict[str, Any]) -> str:
     tuning = {True: ", tuned", False: ", not tuned", None: ""}[summary.get("speedup/baseline_tuned")]
     if summary.get("speedup/baseline_from_recipe"):
         tuning = ", from the recipe"
+    elif has_suited_rate(summary) and not summary.get("speedup/baseline_tuned"):
+        tuning = ", with a searched rate" if summary[RATE_SOURCE] == "search" else ""
     against = f"against {summary['speedup/baseline_name']} ({summary['speedup/baseline_kind']}{tuning})"
     throughput = f"{written(summary['speedup/throughput'])}x throughput"
     best = ""
@@ -104,6 +117,8 @@ def describe_tuning(summary: dict[str, Any]) -> str:
         return "its learning rate and batch size are tuned"
     if summary.get("speedup/baseline_from_recipe"):
         return "it has the learning rate and batch size that the problem's recipe has measured as the best"
+    if has_suited_rate(summary):
+        return ""
     command = summary.get("speedup/tune_command")
     if command and FAIR in summary.get("run/warning", ""):
         return "not tuned, so the speedup may be too large; the warning's command tunes it"

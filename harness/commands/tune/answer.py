@@ -157,18 +157,19 @@ class Contest:
         return entry | {"error": "" if row.summaries else why_not(row)}
 
     def amend_records(self) -> None:
-        """Give each run's record the baseline's run with the same seed, and its speedups over that."""
+        """Give each run's record the source of its rate, the baseline's run with its seed, and its speedups."""
         baselines = {}
         for run in self.sequential.runs:
             if run.seed in self.sequential.summaries:
                 baselines[run.seed] = shrink_curve(Reference.from_record(Record(run.directory)))
         for row in self.rows:
             for run in row.runs:
+                record = Record(run.directory)
+                summary = dict(run.summary)
                 if run.seed in row.summaries and run.seed in baselines:
-                    record = Record(run.directory)
                     add_baselines(record, {"baseline": baselines[run.seed]})
-                    speedups = Speedup(run, baselines[run.seed]).summarize()
-                    record.finish({**run.summary, **speedups, TUNED: True}, run.summary["run/status"])
+                    summary |= {**Speedup(run, baselines[run.seed]).summarize(), TUNED: True}
+                record.finish(summary, run.summary["run/status"])
 
     def _describe_verdicts(self, row: Measured) -> Entry:
         line = row.line

@@ -13,6 +13,7 @@ from harness.compare.reading.roles import assign_roles
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import read_run, with_readable_rows
 from harness.compare.reading.settings import WORKERS
+from harness.terminal.speedup import RATE_SOURCE
 
 
 def read_final_runs(winner: Winner) -> list[Run]:
@@ -32,7 +33,11 @@ def read_final_runs(winner: Winner) -> list[Run]:
         manifest = {**run.manifest, "group": "tuning", "name": run.id}
         manifest["varied"] = swept_values | {WORKERS: run.num_workers, "seed": run.seed}
         manifest[TUNED_SETTINGS] = [key for key, _ in winner.settings]
-        relabelled.append(run.changed(manifest=manifest, varied={"algorithm": label}))
+        summary = {
+            **run.summary,
+            RATE_SOURCE: "search",
+        }  # the run has got its rate as if it were typed
+        relabelled.append(run.changed(manifest=manifest, summary=summary, varied={"algorithm": label}))
     return relabelled
 
 
@@ -56,15 +61,9 @@ def join_clocks(tables: Sequence[Table]) -> Table | None:
 
 
 def _compare_cell(cell: Cell, baseline: Baseline) -> Cell:
-    """Compare each run with the baseline's run of the same seed, or else with one that no other run is compared with.
-
-    A row that has retreated to a lower rate has other seeds than the baseline. Since each of its runs gets a different
-    partner, the interval of its speedup includes the baseline's spread.
-    """
-    seeds = {run.seed for run in cell.runs}
-    baseline_seeds = {run.seed for run in baseline.cell.runs}
-    partner_seeds = dict(zip(sorted(seeds - baseline_seeds), sorted(baseline_seeds - seeds), strict=False))
-    compared = [against(run, baseline.of_seed(partner_seeds.get(run.seed, run.seed))) for run in cell.runs]
+    """Compare each run with one of the baseline. A row that has retreated to a lower rate has other seeds than it."""
+    seeds = baseline.pair_seeds(cell.runs)
+    compared = [against(run, baseline.of_seed(seeds[run.seed])) for run in cell.runs]
     return Cell([run.changed(summary={**run.summary, TUNED: True}) for run in compared])
 
 

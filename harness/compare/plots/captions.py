@@ -7,6 +7,7 @@ import plotly.graph_objects as go
 from harness.compare.grouping.cells import Cell
 from harness.compare.plots.lines import Line
 from harness.compare.ranking.best_baseline import FROM_RECIPE, TUNED
+from harness.terminal.speedup import has_suited_rate
 
 SPEEDUP = "the baseline's time to {goal} divided by the run's"
 THROUGHPUT = "the run's samples a second divided by the baseline's"
@@ -57,9 +58,12 @@ def explain_spread(drawn: Sequence[Line], cells: Sequence[Cell]) -> list[str]:
 
 def name_baseline(cells: Sequence[Cell]) -> str:
     """Return the name of the baseline of some cells, which says so if it is known to be untuned."""
-    is_tuned = set()
+    is_tuned: set[object] = set()
     for cell in cells:
-        is_tuned.update(cell.values(FROM_RECIPE) or cell.values(TUNED))
+        if all(has_suited_rate(run.summary) for run in cell.runs):
+            is_tuned.add(True)
+        else:
+            is_tuned.update(cell.values(FROM_RECIPE) or cell.values(TUNED))
     if is_tuned == {False}:
         return "untuned baseline"
     return "partly untuned baseline" if False in is_tuned else "baseline"

@@ -97,14 +97,15 @@ def _lacks_baseline_curve(run: Run) -> bool:
 
 def _compare_on_machine(runs: Sequence[Run], best: Baseline | None) -> list[Run]:
     """Compare runs with `best`. If the machine's speed has changed, no run gets a timing from another command."""
-    compared = [_compare_with_best(run.changed(baseline=None), best) for run in runs]
+    seeds = best.pair_seeds(runs) if best else {}
+    compared = [_compare_with_best(run.changed(baseline=None), best, seeds) for run in runs]
     change = timings.describe_speed_change(compared)
     if not change:
         return compared
     for place, run in enumerate(compared):
         if run.baseline and has_timed_baseline(run) and get_command(run.baseline) != get_command(run):
             jobs = [other for other in runs if get_command(other) == get_command(run)]
-            compared[place] = _compare_with_best(runs[place].changed(baseline=None), choose_baseline(jobs))
+            compared[place] = _compare_with_best(runs[place].changed(baseline=None), choose_baseline(jobs), {})
     return [run.changed(summary={**run.summary, SPEED_CHANGE: change}) for run in compared]
 
 
@@ -186,11 +187,11 @@ def is_speedup(key: str) -> bool:
     return depends_on_baseline(key) or key.startswith("speedup/")
 
 
-def _compare_with_best(run: Run, best: Baseline | None) -> Run:
+def _compare_with_best(run: Run, best: Baseline | None, paired_seeds: Mapping[int, int]) -> Run:
     """Return a run compared with the best baseline, or with its own one in the cases listed at the top of this file."""
     if best is None or is_named(run) or is_its_own_measure(run):
         return against(run, run.own_baseline)
-    baseline = best.find_partner(run) or run.own_baseline
+    baseline = best.find_partner(run, paired_seeds.get(run.seed, run.seed)) or run.own_baseline
     if baseline and _has_timed_itself(run, baseline):
         baseline = run.own_baseline
     compared = against(run, baseline)

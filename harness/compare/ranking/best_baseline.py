@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import cycle
 from statistics import fmean
 from typing import Any
 
@@ -28,6 +29,7 @@ from harness.compare.reading.versions import number_versions
 from harness.errors import UserError
 from harness.records.time_scale import ID
 from harness.target import Target, is_rough
+from harness.terminal.speedup import has_suited_rate
 
 TUNED = "speedup/baseline_tuned"
 FROM_RECIPE = "speedup/baseline_from_recipe"
@@ -46,6 +48,7 @@ class Baseline:
         is_tuned: whether `baseline=tuned` has found this setting.
         is_from_recipe: whether the problem's recipe has measured this setting as the best.
         machine: the key of `identify_machine`; "" if the baseline serves all rows of its clock.
+        has_suited_rate: whether it is the own baseline of a run whose rate was searched, or is that of its problem.
     """
 
     cell: Cell
@@ -53,6 +56,7 @@ class Baseline:
     is_tuned: bool
     is_from_recipe: bool = False
     machine: str = ""
+    has_suited_rate: bool = False
 
     def serves(self, run: Run) -> bool:
         """Return whether a run had this baseline's clock and machine."""
@@ -66,8 +70,27 @@ class Baseline:
         ranked = sorted(runs, key=lambda run: _rank_setting(Cell([run])))
         return ranked[len(ranked) // 2]
 
-    def find_partner(self, run: Run) -> Run | None:
-        """Return the baseline's run to compare a run with; None if none had the run's variant of the problem."""
+    def pair_seeds(self, runs: Sequence[Run]) -> dict[int, int]:
+        """Return for each seed of some runs the seed to pass to `of_seed`.
+
+        Several seeds that the baseline lacks take its seeds in turn, first those that none of the runs has. So the
+        interval of their speedup includes the baseline's spread. A single one gets the median run.
+        """
+        seeds = {run.seed for run in runs}
+        pairs = {seed: seed for seed in seeds}
+        lacking = sorted(seeds - {run.seed for run in self.cell.runs})
+        if len(lacking) > 1:
+            available = {run.seed for run in _take_reached(self.cell.runs) or self.cell.runs}
+            partners = [*sorted(available - seeds), *sorted(available & seeds)]
+            pairs |= zip(lacking, cycle(partners), strict=False)
+        return pairs
+
+    def find_partner(self, run: Run, seed: int) -> Run | None:
+        """Return the baseline's run to compare a run with; None if none had the run's variant of the problem.
+
+        Args:
+            seed: the seed that `pair_seeds` has given the run.
+        """
         partners = []
         for candidate in self.cell.runs:
             if all(candidate.settings.get(name) == value for name, value in run.problem_variant.items()):
@@ -77,7 +100,7 @@ class Baseline:
         timed = [other for other in partners if (get_command(other), other.seed) == (get_command(run), run.seed)]
         if timed and has_timed_baseline(run):  # prefer the timing that the run's own command has measured
             partners = timed
-        return replace(self, cell=Cell(partners)).of_seed(run.seed)
+        return replace(self, cell=Cell(partners)).of_seed(seed)
 
     def is_that_of(self, run: Run) -> bool:
         """Return whether a run's speedups are measured against this baseline."""
@@ -110,7 +133,9 @@ def choose_baseline(runs: Sequence[Run]) -> Baseline | None:
         best = _choose_closest(cells)
     is_from_recipe = any(run.summary.get(FROM_RECIPE) and _has_run(best, run.summary.get(ID)) for run in runs)
     originals = {run.own_baseline.algorithm for run in runs if run.own_baseline and not is_named(run)}
-    return Baseline(best, max(len(names), len(originals)), _is_tuned(best, runs), is_from_recipe)
+    is_suited = any(has_suited_rate(run.summary) and not is_named(run) and _has_run(best, own_id(run)) for run in runs)
+    tried = max(len(names), len(originals))
+    return Baseline(best, tried, _is_tuned(best, runs), is_from_recipe, has_suited_rate=is_suited)
 
 
 def _read_memory_policy(run: Run) -> str | None:

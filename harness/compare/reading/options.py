@@ -8,6 +8,7 @@ from typing import Any
 from harness.compare.reading.labels import format_label, in_brackets, shorten_setting, split_settings
 from harness.compare.reading.run import Run
 from harness.compare.reading.settings import ClassName, list_swept_settings
+from harness.records.canonical import find_class_name
 from harness.settings.folders import CONF
 
 
@@ -26,6 +27,15 @@ def spell_label(label: str, run: Run) -> str:
 def name_option(setting: str, run: Run) -> str:
     """Return the option that a run has for a component, or the name of its class if no option is known."""
     return _find_typed_option(setting, run) or _find_built_in_option(setting, run) or str(run.settings[setting])
+
+
+def name_optimizer(run: Run) -> str:
+    """Return the option of a run's optimizer, or else the name of its class; "" if its algorithm has none."""
+    optimizer = run.config.get("algorithm", {}).get("optimizer")
+    if not isinstance(optimizer, dict):
+        return ""
+    setting = "algorithm.optimizer"
+    return _find_typed_option(setting, run) or _find_built_in_option(setting, run) or find_class_name(optimizer)
 
 
 def name_options(setting: str, runs: Sequence[Run]) -> list[Any]:

@@ -38,6 +38,8 @@ def describe_baseline(table: Table, kind: str) -> str:
             tuning = "Its learning rate and batch size are tuned"
         elif baseline.is_from_recipe:
             tuning = "Its learning rate and batch size are those that the problem's recipe has measured as the best"
+        elif baseline.has_suited_rate:
+            tuning = "Its learning rate was chosen for this problem, and its batch size was not searched"
         elif baseline.tried > 1:
             tuning = f"It is the best of {baseline.tried} settings but not tuned, so the speedups may be too large"
         result = _describe_result(Line(baseline.cell, table.key))

@@ -9,6 +9,7 @@ from html import escape
 from rich.table import Table as Grid
 from rich.text import Text
 
+from harness.compare.text.grids import BOLD
 from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS
 
 SIZES = TIME_UNITS | BYTE_UNITS | {f"{unit}/s": size for unit, size in BYTE_UNITS.items()}
@@ -37,9 +38,9 @@ def show_grid(grid: Grid) -> Iterator[str]:
 
 
 def show_ranking(grid: Grid) -> Iterator[str]:
-    """Yield the HTML of a ranking: units in its headings, a line between the numbers of workers, and winners in bold.
+    """Yield the HTML of a ranking: units in its headings, and a line between the numbers of workers.
 
-    A line also stands where the ranks begin again, such as at the next bandwidth.
+    A line also stands where the ranks begin again, such as at the next bandwidth. A recommended row is bold.
     """
     columns = _read_columns(grid)
     texts = {column.heading: column.texts for column in columns}
@@ -50,11 +51,7 @@ def show_ranking(grid: Grid) -> Iterator[str]:
         if not groups or workers[row] != workers[groups[-1][-1]] or ranks[row] == "1":
             groups.append([])
         groups[-1].append(row)
-    times = texts.get("time to\ntarget")
-    winners = []
-    for row, rank in enumerate(ranks):
-        if rank == "1" and (times is None or re.match(r"[^>]*\d", times[row])):  # a missed target wins nothing
-            winners.append(row)
+    winners = [place for place, row in enumerate(grid.rows) if row.style == BOLD]
     return _show_table(list(map(_lift_unit, _lift_clock_unit(columns))), groups, winners)
 
 

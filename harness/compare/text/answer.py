@@ -216,6 +216,8 @@ def _describe_tuning(baseline: Baseline) -> str:
         return "tuned, and the best of the sequential settings tried"
     if baseline.is_from_recipe:
         return "the problem's recipe has measured its settings as the best"
+    if baseline.has_suited_rate:
+        return "its learning rate suits the problem"
     if baseline.tried > 1:
         return f"only the best of the {baseline.tried} sequential settings tried; baseline=tuned tunes it"
     return "the only sequential setting tried; baseline=tuned tunes it"

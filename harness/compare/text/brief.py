@@ -24,7 +24,7 @@ LABEL_WIDTH = 12
 MOST_SENTENCES = 4  # of the conclusion
 MOST_WORDS = 78  # of the conclusion and the doubt
 NO_RESULT = "No row has a result."  # the conclusion of a tuning that has no table
-LEFT_OUT_FIRST = ("order", "losers", "simulated", "workers", "settings", "error")  # topics of `conclusion.py`
+LEFT_OUT_FIRST = ("order", "losers", "equals", "simulated", "workers", "settings", "error")  # topics of `conclusion.py`
 
 
 def show_ranking(table: Table, console: Console, notes: Sequence[tuple[str, str]] = ()) -> None:

@@ -13,16 +13,17 @@ from harness.compare.reading.run import REPETITION
 from harness.compare.reading.targets import TEST_SUBSET
 from harness.compare.reading.versions import CHANGED_FILES, PROBLEM_DATA
 from harness.compare.text.deciding import list_open_questions
-from harness.compare.text.doubts import MINOR, MISSED_TARGET, Doubt
+from harness.compare.text.doubts import MINOR, MISSED_TARGET, UNFAIR_RATE, Doubt
 from harness.compare.text.placements import describe_placements
 from harness.compare.text.run_caveats import describe_run_caveats
 from harness.compare.text.sentences import counted, join_words, rough_sentence
 from harness.compare.text.simulator import advise_on_other_machines, list_true_twins, needs_calibration
-from harness.compare.text.tuning import find_tune_command
+from harness.compare.text.tuning import COMMAND, TUNE_RATES, find_tune_command
 from harness.compare.verdict.repeating import list_target_overrides, repeat_sweep
 from harness.records.time_scale import TIMINGS
 from harness.target import EARLIER_RULE
 from harness.terminal.commands import typed
+from harness.terminal.speedup import has_users_rate
 
 NAMED_FILES = 3  # the most changed files that a sentence names
 
@@ -47,11 +48,22 @@ def list_doubts(ranked: Sequence[Table]) -> list[Doubt]:
     doubts = [*list_open_questions(ranked), *describe_run_caveats([line for table in ranked for line in table.lines])]
     for table in ranked:
         doubts += _doubt_ranking(table)
+    if not any(doubt.fix == TUNE_RATES for doubt in doubts):
+        doubts += _doubt_users_rate(ranked)
     doubts = sorted(dict.fromkeys(doubts), key=lambda doubt: doubt.rank)
     if not any(RATE in doubt.fix for doubt in doubts):
         return doubts
     command = find_tune_command([run for table in ranked for run in table.runs])
     return _advise_tuning(doubts, command) if command else doubts
+
+
+def _doubt_users_rate(ranked: Sequence[Table]) -> Iterator[Doubt]:
+    """Yield a doubt with the command of a tuning, if the user has given the learning rate of runs that it can tune."""
+    runs = [run for table in ranked if table.key == TARGET for run in table.runs]
+    if any(has_users_rate(run.summary) and COMMAND in run.summary for run in runs):
+        command = find_tune_command([run for table in ranked for run in table.runs])
+        fix = TUNE_RATES if command else f"compare the rows with `{typed('tune')}`"
+        yield Doubt(UNFAIR_RATE, "learning rate", "another learning rate may change the speedups", fix, command)
 
 
 def _advise_tuning(doubts: Sequence[Doubt], command: str) -> list[Doubt]:

@@ -22,7 +22,7 @@ from harness.compare.ranking.unnamed import find_unnamed_settings
 from harness.compare.reading.labels import drop_settings, drop_unit, find_shared_settings, format_value
 from harness.compare.reading.options import name_option, spell_label
 from harness.compare.reading.settings import ClassName
-from harness.compare.text.grids import lay_out_grid
+from harness.compare.text.grids import BOLD, lay_out_grid
 from harness.compare.text.partners import name_hardware
 from harness.compare.text.sentences import name_marks
 from harness.compare.verdict.contests import KINDS, hold_contests, list_map_contests, list_races
@@ -35,6 +35,7 @@ from harness.terminal.summary import written
 HEADERS = {"compute": "comp\n%", "comm": "comm\n%", "idle": "idle\n%", "data": "data\n%", "other": "other\n%"}
 LOSS = "loss at\nthe end"  # the header of the column for runs that missed their target
 FINAL_LOSS = "final\nloss"  # the same for runs without a target; unlike `LOSS`, a narrow terminal does not drop it
+TEST_LOSS = "test\nloss"  # at the end of the runs
 EPOCH_TIME = "time per\nepoch"  # a second time, for runs that had no target and are ranked by one that the table chose
 TAKEN_AT = "speedup is\ntaken at"  # the value at which a speedup is taken, if that is not the target
 BATCH = "global\nbatch"
@@ -50,6 +51,7 @@ def lay_out_ranking(table: Table, joins_twins: bool = False) -> Grid:
     setting_columns = _format_settings(table)
     rows, ranks = _order_by_condition(table)
     shared_settings = find_shared_settings([spell_label(row.name, row.first_cell.first_run) for row in rows])
+    advised = _find_advised_cells(table)
     lines = {}  # the texts of each printed line, by the headers of their columns
     for row in rows:
         for line in row.lines:
@@ -67,7 +69,18 @@ def lay_out_ranking(table: Table, joins_twins: bool = False) -> Grid:
     if joins_twins:
         pairs = zip(ordered[::2], ordered[1::2], strict=True)  # each real line is followed by its simulated twin
         ordered = [_join_twins(real, simulated, table, unit) for real, simulated in pairs]
-    return lay_out_grid(ordered)
+    grid = lay_out_grid(ordered)
+    cell_ids = [cell_id for _, cell_id, _ in lines]
+    for grid_row, cell_id in zip(grid.rows, cell_ids[::2] if joins_twins else cell_ids, strict=True):
+        if cell_id in advised:
+            grid_row.style = BOLD
+    return grid
+
+
+def _find_advised_cells(table: Table) -> set[int]:
+    """Return the ids of the cells that the conclusion recommends: one for each value of the swept conditions."""
+    recommendations = list_recommendations(table, table.rows[0].first_cell.kind)  # of the real runs, if there are any
+    return {id(choice.advised.cell) for choice in recommendations if choice.advised}
 
 
 def _join_twins(real: dict[str, str], simulated: dict[str, str], table: Table, unit: str) -> dict[str, str]:
@@ -175,6 +188,7 @@ def _format_line(
         REMARKS: _format_remarks(line, is_undecided),
         metric_header: _format_number(final_value),
         FINAL_LOSS: "" if line.final_loss is None else f"{line.final_loss:.4g}",
+        TEST_LOSS: _format_test_loss(line, table, has_final_value=final_value is not None),
         EPOCH_TIME: f"{epoch_time} {clock_unit}" if epoch_time else "",
         "error": _format_error(row, line),
         ANOTHER.replace(" ", "\n"): _format_difference(row, line),
@@ -187,6 +201,14 @@ def _format_line(
         "memory": _format_bytes(line.quantity("memory")),
         "MFU\n%": _format_percent(line.cell.values("predicted/mfu")),
     }
+
+
+def _format_test_loss(line: Line, table: Table, has_final_value: bool) -> str:
+    """Return the mean test loss at the end; "" without a test set, or if another column has it."""
+    key = "eval/loss"
+    losses = line.cell.values(key)
+    is_shown = key in table.metrics or (has_final_value and table.target.metric == key)
+    return "" if is_shown or not losses else _format_number(fmean(losses))
 
 
 def _format_batch(line: Line) -> str:

@@ -2,14 +2,16 @@
 
 | topic | what its sentence says |
 |---|---|
-| choice | the algorithms, the workers and the speedup, or that nothing beats one worker |
+| choice | the algorithm, its workers, its optimizer and its speedup, or that nothing beats one worker |
+| equals | that it is not clearly slower than the fastest row, or which others are not clearly slower |
 | workers | where more workers stop paying, and whether throughput or statistical efficiency is the reason |
 | settings | where the winner changes over the other swept settings, such as the bandwidth |
 | losers | which methods lose to one worker |
+| blown up | which methods have blown up or diverged |
 | simulated | the choice among the simulated runs, if some of them have no real twin |
 | order, error | whether the twins have the order of the real runs, and how far off they are |
 
-With both clocks, the first four are about the real runs. `verdict/recommendations.py` decides what to use.
+With both clocks, the first six are about the real runs. `verdict/recommendations.py` decides what to use.
 """
 
 import math
@@ -21,6 +23,7 @@ from harness.compare.grouping.design import Design, count_workers
 from harness.compare.grouping.quantities import quantity, value
 from harness.compare.ranking.lines import EPOCH, STEP, TARGET, Line
 from harness.compare.ranking.rows import Table
+from harness.compare.reading.options import name_optimizer
 from harness.compare.reading.settings import WORKERS
 from harness.compare.text.columns import format_factor, list_factors
 from harness.compare.text.regions import describe_condition, describe_region, list_varied_settings
@@ -40,6 +43,7 @@ from harness.compare.verdict.duels import THROUGHPUT, is_baseline_unranked, judg
 from harness.compare.verdict.judge import LOST, TIED, UNDECIDED, WON
 from harness.compare.verdict.recommendations import Recommendation, find_main_recommendation, list_recommendations
 from harness.terminal.caveats import SPEEDUP, TIME
+from harness.terminal.speedup import has_users_rate
 from harness.terminal.summary import written
 
 LONGEST_LIST = 80  # a list of names with more characters is cut short
@@ -47,7 +51,7 @@ MOST_WINNERS = 4  # the most winners that a sentence names, each with the settin
 EPOCHS = "stat/epochs_to_target"
 LESS_TAUGHT = "each sample teaches less"  # a lower statistical efficiency, in plain words
 # A clause that begins with one of these words gets a capital. Any other begins with a name, such as an algorithm's.
-_FIRST_WORDS = re.compile("(a run|in|more|no|nothing|on|one|runs|some|the|these|with|workers) ")
+_FIRST_WORDS = re.compile("(a run|another|in|it|more|no|nothing|on|one|runs|some|the|these|with|workers) ")
 
 
 def conclude(table: Table) -> str:
@@ -98,12 +102,17 @@ def _conclude_clock(table: Table, kind: str) -> dict[str, str]:
     if len(recommendations) > 1:
         varied = list_varied_settings([recommendation.contest for recommendation in recommendations])
         place += f" {describe_condition(table.design, {name: main.contest.condition[name] for name in varied})}"
+    runs = [run for line in main.contest.lines for run in line.cell.runs]
+    if table.key == TARGET and any(has_users_rate(run.summary) for run in runs):
+        place += " and at your learning rate" if len(recommendations) > 1 else " at your learning rate"
+    blown_up = {"blown up": _describe_blown_up(table, kind)}
     if main.contest.key == THROUGHPUT:
-        return {"choice": f"{place}, {_describe_miss(main)}", "losers": _describe_choice(table, main)}
-    clauses = {"choice": f"{place}, {_describe_choice(table, main)}", "workers": _describe_more_workers(main)}
+        return {"choice": f"{place}, {_describe_miss(main)}", "losers": _describe_choice(table, main), **blown_up}
+    clauses = {"choice": f"{place}, {_describe_choice(table, main)}", "equals": _describe_equals(main)}
+    clauses["workers"] = _describe_more_workers(main)
     if len(recommendations) > 1:
-        return clauses | {"settings": _describe_winners(recommendations)}
-    return clauses | {"losers": _describe_losers(main)}
+        return clauses | {"settings": _describe_winners(recommendations)} | blown_up
+    return clauses | {"losers": _describe_losers(main)} | blown_up
 
 
 def _describe_miss(recommendation: Recommendation) -> str:
@@ -120,43 +129,75 @@ def _describe_miss(recommendation: Recommendation) -> str:
 
 
 def _describe_choice(table: Table, recommendation: Recommendation) -> str:
-    """Return which cells to use and how fast they are, or that they do not beat one worker."""
+    """Return which cell to use and how fast it is, or that it does not beat one worker."""
     contest = recommendation.contest
     lines = recommendation.lines
     best = lines[0]
     verdict = judge_speedup(best, contest.key)
-    rival = ONE_WORKER if _has_tuned_baseline(table, best) else f"{ONE_WORKER}, whose rate is not tuned"
-    marks = _describe_marks(lines, SPEEDUP if verdict else TIME)
     if contest.key in (THROUGHPUT, EPOCH):
+        marks = _describe_marks(lines, SPEEDUP if verdict else TIME)
         rate = f"{_describe_throughput(best, contest.key)} that of {ONE_WORKER}" if verdict else _describe_rate(best)
         verb = "has" if len(lines) == 1 else "have"
-        return f"{_name_with_workers(contest.design, lines, 'and')} {verb} the most throughput, {rate}{marks}"
-    leader = _name_with_workers(contest.design, [best])
+        return f"{_name_with_workers(contest.design, lines)} {verb} the most throughput, {rate}{marks}"
+    marks = _describe_marks([best], SPEEDUP if verdict else TIME)
+    leader = _name_with_workers(contest.design, [best]) + _describe_optimizer(contest.design, best)
     if contest.key == TARGET and is_baseline_unranked(best):
         undecided = f"{leader} is undecided against {ONE_WORKER}, which {describe_unranked_baseline(best)}"
         if not best.common_speedups:
             return undecided
         speedup = format_factor(best.common_speedups["time_to_target"].value)
         return f"{undecided}: up to the best {table.target.metric} that both reach, its speedup is {speedup}x"
-    choice = f"use {_name_with_workers(contest.design, lines)}" + (", the fastest so far" if contest.races else "")
+    choice = f"use {leader}" + (", the fastest so far" if contest.races else "")
     if verdict is None:
-        return f"{choice}: {_describe_results(table, lines)}{marks}"
-    if any(map(recommendation.beats_baseline, lines)):
-        speedups = _describe_speedups(lines, contest.key)
-        return f"{choice}: {'it is' if len(lines) == 1 else 'they are'} {speedups}{marks} as fast as {rival}"
+        return f"{choice}: {_describe_result(table, best)}{marks}"
     speedup = _describe_speedups([best], contest.key) + marks
+    if recommendation.beats_baseline(best):
+        return f"{choice}: it is {speedup} as fast as {ONE_WORKER}"
     # A slower cell may still beat its own baseline, if that is slower too. One that stopped early may yet win.
     if contest.races or any(map(recommendation.beats_baseline, contest.finishers)):
-        return f"the fastest so far, {leader}, has {speedup} the speed of {rival}"
+        return f"the fastest so far, {leader}, has {speedup} the speed of {ONE_WORKER}"
     if verdict.outcome == UNDECIDED and verdict.lead.value > 1:
-        return f"{leader} has {speedup} the speed of {rival}, but these runs do not confirm that it is faster"
+        return f"{leader} has {speedup} the speed of {ONE_WORKER}, but these runs do not confirm that it is faster"
     beats = "beats" if verdict.outcome == LOST else "clearly beats"
-    return f"nothing {beats} {rival}: {leader} has {speedup} its speed"
+    return f"nothing {beats} {ONE_WORKER}: {leader} has {speedup} its speed"
 
 
-def _has_tuned_baseline(table: Table, line: Line) -> bool:
-    baselines = [baseline for baseline in table.baselines if baseline.serves(line.cell.first_run)]
-    return any(baseline.is_tuned or baseline.is_from_recipe for baseline in baselines)
+def _describe_optimizer(design: Design, line: Line) -> str:
+    """Return words such as " with the optimizer adam"; "" if a cell has none, or if its name has it."""
+    optimizer = name_optimizer(line.cell.first_run)
+    if not optimizer or "optimizer=" in _name_method(design, line):
+        return ""
+    return f" with the optimizer {optimizer}"
+
+
+def _describe_equals(recommendation: Recommendation) -> str:
+    """Return the fastest cell if another is advised, or else the advised one's equals; "" if it has none."""
+    contest = recommendation.contest
+    if recommendation.advised is None or contest.key == EPOCH:  # the choice by throughput names them all
+        return ""
+    if recommendation.advised is not contest.leader:
+        fastest = _name_with_workers(contest.design, contest.finishers[:1])
+        return f"it is not clearly slower than the fastest row, {fastest}"
+    names = [_name_method(contest.design, line) for line in recommendation.lines[1:]]
+    if not names:
+        return ""
+    return f"{list_names(names)} {'is' if len(names) == 1 else 'are'} not clearly slower"
+
+
+def _describe_blown_up(table: Table, kind: str) -> str:
+    """Return which methods have blown up, and on how many workers if not on all; "" if none has."""
+    lines_by_method: dict[str, list[Line]] = {}
+    for line in table.on(kind):
+        lines_by_method.setdefault(_name_method(table.design, line), []).append(line)
+    names = []
+    for method, lines in lines_by_method.items():
+        counts = sorted({line.cell.num_workers for line in lines if line.cell.has_blown_up})
+        if len(counts) == len({line.cell.num_workers for line in lines}):
+            names.append(method)
+        elif counts:
+            workers = join_words([*map(str, counts[:-1]), count_workers(counts[-1])])
+            names.append(f"{method} on {workers}")
+    return f"runs of {list_names(names)} blew up" if names else ""
 
 
 def _describe_speedups(lines: Sequence[Line], key: str) -> str:
@@ -188,16 +229,11 @@ def _describe_rate(line: Line) -> str:
     return f"{written(rate.value)} samples a {'second' if line.cell.kind == 'real' else 'virtual second'}"
 
 
-def _describe_results(table: Table, lines: Sequence[Line]) -> str:
-    """Return the range of the results of some cells that are compared with no sequential run."""
-    ends = (lines[0], lines[-1])
-    if table.unit:
-        results = [describe_rate(line, table.unit) for line in ends]
-    else:
-        results = [describe_time(line) for line in ends]
-    result = " to ".join(dict.fromkeys(results))
+def _describe_result(table: Table, line: Line) -> str:
+    """Return the result of a cell that is compared with no sequential run."""
+    result = describe_rate(line, table.unit) if table.unit else describe_time(line)
     if table.key == TARGET:
-        return f"{'it reaches' if len(lines) == 1 else 'they reach'} the target in {result}"
+        return f"it reaches the target in {result}"
     return f"the prediction is {result}{'' if table.unit else ' a step'}"
 
 
@@ -223,6 +259,8 @@ def _describe_more_workers(recommendation: Recommendation) -> str:
         return f"on more workers, {method} {outcome}"
     if contest.key != TARGET:
         return "more workers show no gain in throughput"
+    if finishers[0] is contest.leader and contest.judge_against(best).outcome == UNDECIDED:
+        return ""  # more workers may well be faster, as the sentence on equals says
     reason = LESS_TAUGHT if _lacks_efficiency(finishers[0], best) else "the throughput grows too little"
     return f"more workers show no gain, since {reason}"
 
@@ -295,23 +333,23 @@ def _name_method(design: Design, line: Line) -> str:
     return design.name_method(line.cell, without=[WORKERS])
 
 
-def _name_with_workers(design: Design, lines: Sequence[Line], conjunction: str = "or") -> str:
-    """Return words such as "ddp or gossip on 4 workers"."""
+def _name_with_workers(design: Design, lines: Sequence[Line]) -> str:
+    """Return words such as "ddp and gossip on 4 workers"."""
     counts = sorted({line.cell.num_workers for line in lines})
     workers = count_workers(counts[0]) if len(counts) == 1 else f"{counts[0]} to {counts[-1]} workers"
-    return f"{list_names([_name_method(design, line) for line in lines], conjunction)} on {workers}"
+    return f"{list_names([_name_method(design, line) for line in lines])} on {workers}"
 
 
-def list_names(names: Sequence[str], conjunction: str = "and") -> str:
+def list_names(names: Sequence[str]) -> str:
     """Return names as a list in a sentence. The end of a long list is only counted.
 
-    >>> list_names(["ddp", "gossip"], "or"), list_names([50 * "a", 50 * "b", "c"])[50:]
-    ('ddp or gossip', ' and 2 others')
+    >>> list_names(["ddp", "gossip"]), list_names([50 * "a", 50 * "b", "c"])[50:]
+    ('ddp and gossip', ' and 2 others')
     """
     shown: list[str] = []
     for name in names:
         num_left = len(names) - len(shown)  # with this one; a single last name is never replaced by "1 others"
         if shown and num_left > 1 and len(", ".join([*shown, name])) > LONGEST_LIST:
-            return join_words([*shown, f"{num_left} others"], conjunction)
+            return join_words([*shown, f"{num_left} others"])
         shown.append(name)
-    return join_words(shown, conjunction)
+    return join_words(shown)

@@ -9,6 +9,7 @@ from harness.compare.reading.labels import format_label
 
 # the colours of verdicts in the terminal; the HTML page uses colours for algorithms
 COLOURS = {"agrees": "green", "within": "green", "off": "red"}
+BOLD = "bold"  # the style of a row that the conclusion recommends
 _NAMES = ("algorithm", "hardware")  # headers of the columns that are wrapped on a narrow terminal
 
 

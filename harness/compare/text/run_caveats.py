@@ -9,7 +9,7 @@ from harness.compare.ranking.lines import Line
 from harness.compare.reading.run import Run
 from harness.compare.text.doubts import FEW_SEEDS, MINOR, MISSED_TARGET, UNFAIR_RATE, WRONG_TIME, Doubt
 from harness.compare.text.sentences import blank_details, counted, join_words
-from harness.compare.text.tuning import widen_tune_command
+from harness.compare.text.tuning import TUNE_RATES, widen_tune_command
 from harness.compare.verdict.repeating import repeat_sweep
 from harness.terminal.caveats import NO_EXCHANGE, Caveat
 from harness.terminal.speedup import FAIR
@@ -22,7 +22,6 @@ RANKS |= dict.fromkeys((NO_EXCHANGE, "unsteady", "short_baseline", "no_baseline"
 RANKS |= dict.fromkeys(("old_baseline", "machines", "autograd", "unpriced", "slow_data"), MINOR)
 RANKS |= dict.fromkeys(("uncompiled", "unlogged"), MINOR)
 OF_BUSY_MACHINE = ("disturbed", "disturbed_baseline", "speed_change", "doubt")  # new timings remove these kinds
-ONE_RATE = "workers that average their steps have the learning rate of one worker, which lowers their efficiency"
 LISTED = 3  # the most values of a setting by which rows are named
 
 
@@ -46,9 +45,7 @@ def describe_run_caveats(lines: Sequence[Line]) -> Iterator[Doubt]:
         new_baseline = _list_baseline_overrides(runs, caveat)
         if caveat.fix.startswith(FAIR):
             command = widen_tune_command(caveat.fix.removeprefix(FAIR), first.cell.first_run, runs)
-            # A run's own sentence quotes its efficiency against its own baseline, which its row may not have.
-            sentence = ONE_RATE if caveat.kind == "unfair" else sentence
-            yield Doubt(UNFAIR_RATE, doubt.label, sentence, "tune the rates for a fair comparison", command)
+            yield Doubt(UNFAIR_RATE, doubt.label, sentence, TUNE_RATES, command)
         elif caveat.kind in OF_BUSY_MACHINE and (command := repeat_sweep(runs, new_baseline)):
             fix = caveat.fix if caveat.kind == "doubt" and new_baseline else "repeat the sweep on an idle machine"
             yield doubt._replace(fix=fix, command=command)

@@ -22,7 +22,7 @@ from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped
 from harness.compare.text.answer import headlines
 from harness.compare.text.caveats import caveats
-from harness.compare.text.columns import EPOCH_TIME, HEADERS, LOSS, SPEEDUP_ERRORS, lay_out_ranking
+from harness.compare.text.columns import EPOCH_TIME, HEADERS, LOSS, SPEEDUP_ERRORS, TEST_LOSS, lay_out_ranking
 from harness.compare.text.deciding import list_urgent_races
 from harness.compare.text.error_tables import KEYS, LINE_LABEL, lay_out_causes, lay_out_errors
 from harness.compare.text.partners import alone, versions
@@ -37,6 +37,7 @@ SPARE = {  # columns to leave out on a narrow terminal, before names are wrapped
     "memory": ("memory",),
     "bytes sent": ("sent", "sent\na step"),
     "shares of time": tuple(HEADERS.values()),
+    "test losses": (TEST_LOSS,),
     "intervals": ("95%\ninterval",),
     "losses": (LOSS,),
     "times per epoch": (EPOCH_TIME,),

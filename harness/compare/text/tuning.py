@@ -12,6 +12,7 @@ from harness.compare.verdict.repeating import read_hydra_command, take_compared_
 from harness.terminal.calls import CHOSEN_BY_TUNING, TUNE, describe_call, is_python_caller
 
 COMMAND = "speedup/tune_command"  # the key in `summary.json` of the command that tunes one run
+TUNE_RATES = "tune the rates for a fair comparison"
 
 
 def find_tune_command(runs: Sequence[Run]) -> str:

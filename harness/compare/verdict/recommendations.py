@@ -1,7 +1,8 @@
 """Finds which methods to use, and on how many workers.
 
 A user chooses the method and the number of workers, but not the network or the problem. So all methods and numbers of
-workers compete, once for each value of the other swept settings. Of those that tie, the fewest workers are recommended.
+workers compete, once for each value of the other swept settings. Of the cells that are not clearly slower than the
+fastest, the one with the fewest workers is recommended.
 """
 
 from dataclasses import dataclass
@@ -11,7 +12,7 @@ from harness.compare.ranking.lines import TARGET, Line
 from harness.compare.ranking.rows import Table
 from harness.compare.reading.settings import WORKERS
 from harness.compare.verdict.contests import Contest, hold_contests
-from harness.compare.verdict.duels import collect_times, is_baseline_unranked, judge_lines, judge_speedup
+from harness.compare.verdict.duels import THROUGHPUT, collect_times, is_baseline_unranked, judge_lines, judge_speedup
 from harness.compare.verdict.judge import TIED
 
 MOST_RIVALS = 20  # a cell is judged against only this many of the fastest, since all pairs of a large grid take minutes
@@ -25,25 +26,37 @@ class Recommendation:
 
     @cached_property
     def lines(self) -> list[Line]:
-        """The cells to use, the fastest first; [] if no cell has a result.
+        """The cell to use, and then its equals with as many workers, the fastest first; [] if no cell has a result.
 
-        They are those that none of the fastest beats, up to the slowest one that beats one worker, if any does.
+        They are those that none of the fastest beats, up to the slowest one that beats one worker, if any does. The
+        cell to use is the fastest one that does so.
         """
         if self.contest.leader is None:
             return []
-        candidates = [self.contest.leader, *self.contest.tied]
-        if self.varies_workers:
-            fewest = self._find_fewest_workers(self.contest.leader)
-            candidates = [line for line in candidates if line.cell.num_workers == fewest]
         rivals = self.contest.finishers[:MOST_RIVALS]
-        front = candidates[:1]
-        for line in candidates[1:]:
+        front = [self.contest.leader]
+        for line in self.contest.tied:
             if not any(judge_lines(other, line, self.contest.key).wins for other in rivals):
                 front.append(line)
-        if any(map(self.beats_baseline, front)):
-            while not self.beats_baseline(front[-1]):
-                front.pop()
-        return front
+        if self.varies_workers:
+            fewest = self._find_fewest_workers(front)
+            front = [line for line in front if line.cell.num_workers == fewest]
+        gaining = list(filter(self.beats_baseline, front))
+        if not gaining:
+            return front
+        while front[-1] is not gaining[-1]:
+            front.pop()
+        return [gaining[0], *(line for line in front if line is not gaining[0])]
+
+    @property
+    def advised(self) -> Line | None:
+        """The cell to use; None unless it beats one worker, or is compared with none."""
+        if not self.lines or self.contest.key == THROUGHPUT or self.contest.unlike_rivals:
+            return None
+        best = self.lines[0]
+        if self.contest.key == TARGET and is_baseline_unranked(best):
+            return None
+        return best if self.beats_baseline(best) or judge_speedup(best, self.contest.key) is None else None
 
     @property
     def varies_workers(self) -> bool:
@@ -66,12 +79,18 @@ class Recommendation:
         verdict = judge_speedup(line, self.contest.key)
         return verdict is not None and verdict.wins
 
-    def _find_fewest_workers(self, leader: Line) -> int:
-        """Return the fewest workers among the leader and the cells that tie with it, and beat one worker if it does."""
-        equals = [line for line in self.contest.tied if self.contest.judge_against(line).outcome == TIED]
-        if self.beats_baseline(leader):
-            equals = list(filter(self.beats_baseline, equals))
-        return min(line.cell.num_workers for line in [leader, *equals])
+    def _find_fewest_workers(self, front: list[Line]) -> int:
+        """Return the fewest workers among some unbeaten cells, the leader first, that beat one worker.
+
+        If none does, the conclusion reports how close the leader has come, so only the cells that tie with it count.
+        """
+        leader, *others = front
+        equals = list(filter(self.beats_baseline, front))
+        if judge_speedup(leader, self.contest.key) is None:
+            equals = front
+        elif not equals:
+            equals = [leader, *(line for line in others if self.contest.judge_against(line).outcome == TIED)]
+        return min(line.cell.num_workers for line in equals)
 
 
 @lru_cache(4)  # the conclusion and the doubts of a table both ask for them

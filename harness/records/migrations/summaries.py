@@ -11,6 +11,7 @@ from harness.target import BLEW_UP, Target, has_blown_up
 from harness.terminal.caveats import CAVEATS, NO_EXCHANGE, WARNING
 
 _UNCERTAINTY = "target/uncertainty_frac"
+_ONE_RATE = "workers that average their steps have the learning rate of one worker, which lowers their efficiency"
 
 
 def migrate_summary(summary: Summary, release: Release, read_curve: ReadCurve) -> Summary:
@@ -78,6 +79,16 @@ def _drop_proposed_targets(summary: Summary, read_curve: ReadCurve) -> Summary:
     return {key: value for key, value in summary.items() if key not in proposals}
 
 
+def _reword_fixed_rate(summary: Summary, read_curve: ReadCurve) -> Summary:
+    """Keep a caveat on the rate from quoting the run's efficiency, which is another one against a table's baseline."""
+    for place, caveat in enumerate(summary.get(CAVEATS, [])):
+        if caveat["kind"] == "unfair" and caveat["sentence"].endswith("the learning rate of one worker"):
+            caveats = list(summary[CAVEATS])
+            caveats[place] = caveat | {"sentence": _ONE_RATE}
+            return summary | {CAVEATS: caveats, WARNING: summary[WARNING].replace(caveat["sentence"], _ONE_RATE)}
+    return summary
+
+
 # The steps in their order, each after the last release that needs it.
 STEPS: tuple[tuple[Release, Callable[[Summary, ReadCurve], Summary]], ...] = (
     ((0, 14), _restore_baseline_times),
@@ -87,4 +98,5 @@ STEPS: tuple[tuple[Release, Callable[[Summary, ReadCurve], Summary]], ...] = (
     ((0, 13), _classify_warning),
     ((0, 17), _drop_proposed_targets),
     ((0, 5), _add_range_of_errors),
+    ((0, 21), _reword_fixed_rate),
 )

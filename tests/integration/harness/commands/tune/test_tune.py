@@ -91,7 +91,8 @@ def test_the_report_has_the_ranking_and_the_panels_of_a_comparison_with_the_spee
     captions = " ".join(re.findall("<figcaption>(.*?)</figcaption>", report.read_text()))
     assert "fresh seeds" in captions and "untuned" not in captions
     assert "error bars: 95% intervals" in {line.name for line in figure_of(report, "Speedup over workers").data}
-    assert report.read_text().count('<tr class="winner">') == 1 and "time to\ntarget\n(virtual " in report.read_text()
+    assert report.read_text().count('<tr class="winner">') == (entry["outcome"] == "won")
+    assert "time to\ntarget\n(virtual " in report.read_text()
 
 
 @pytest.mark.slow

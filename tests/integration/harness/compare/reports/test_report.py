@@ -114,7 +114,7 @@ def test_the_html_tables_have_the_terminals_numbers_and_need_no_javascript(tmp_p
     assert text.index("<dt>conclusion") < text.index("<table>") < text.index("<figure")
 
 
-def test_the_ranking_has_units_in_its_headings_a_body_for_each_number_of_workers_and_bold_winners(tmp_path):
+def test_the_ranking_has_units_in_its_headings_a_body_for_each_number_of_workers_and_one_bold_row(tmp_path):
     study = Study(tmp_path)
     for workers, epochs_s, needs in ((2, (0.5, 0.25), 2), (4, (0.125, 0.25), 2), (8, (0.125, 0.25), 30)):
         study.add("a", epochs_s[0], needs, workers=workers, target__sent_bytes=1500)
@@ -122,7 +122,7 @@ def test_the_ranking_has_units_in_its_headings_a_body_for_each_number_of_workers
     two, four, eight = read_ranking(tmp_path)
     columns = ("algorithm", "workers", "time to target (virtual ms)", "sent (kB)", "bold")
     assert [tuple(map(row.get, columns)) for row in two + four] == [
-        ("b", "2", "500", "2,250", True),
+        ("b", "2", "500", "2,250", False),
         ("a", "2", "1,000", "1.5", False),
         ("a", "4", "250", "1.5", True),
         ("b", "4", "500", "2,250", False),

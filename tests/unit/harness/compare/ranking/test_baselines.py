@@ -45,6 +45,11 @@ def test_a_seed_that_the_best_baseline_setting_lacks_uses_its_median_run(tmp_pat
     assert baseline_epochs(write_sweep(tmp_path, {0.1: [1, 3, 2], 0.2: [99, 99, 99, 1]}))["0.2-3"] == 2
 
 
+def test_several_seeds_that_the_best_baseline_setting_lacks_keep_its_spread(tmp_path):
+    epochs = baseline_epochs(write_sweep(tmp_path, {0.1: [1, 3, 2], 0.2: [99, 99, 99, 9, 9, 99]}))
+    assert [epochs[f"0.2-{seed}"] for seed in (3, 4, 5)] == [1, 3, 2]
+
+
 def test_seeds_of_a_baseline_setting_are_pooled_whatever_their_budgets(tmp_path):
     sweep = write_sweep(tmp_path, {0.1: [3, 3]})
     for seed in (0, 1):

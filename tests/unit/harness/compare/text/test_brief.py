@@ -4,6 +4,7 @@ import re
 from itertools import product
 
 import pytest
+import yaml
 from planted_sweeps import EXACT, Study, print_ending
 from trained_runs import curve, write_baseline, write_trained
 
@@ -13,7 +14,8 @@ from harness.compare.reading.runs import read_runs
 from harness.compare.reading.targets import retargeted
 from harness.compare.text.caveats import list_doubts
 from harness.records.record import Record
-from harness.target import Target
+from harness.settings.folders import CONF
+from harness.target import BLEW_UP, Target
 from harness.terminal.caveats import Caveat, store_caveats_
 from harness.terminal.commands import typed
 from harness.terminal.speedup import FAIR
@@ -115,10 +117,9 @@ def test_both_clocks_get_the_choice_the_error_and_one_command(tmp_path, monkeypa
     print_ending("seven")
     text = capsys.readouterr().out
     assert (
-        "conclusion On numa2, use hogwild, parameter_server or gossip on 2 workers: "
-        "they are 1.8x to 1.9x as fast as one worker, whose rate is not tuned. "
-        "fsdp and pipeline lose to one worker. "
-        "The simulator gives the same order. The simulated speedups are off by 20% in the median. "
+        "conclusion On numa2, use hogwild on 2 workers: it is 1.9x as fast as one worker. "
+        "parameter_server and gossip are not clearly slower. "
+        "fsdp and pipeline lose to one worker. The simulated speedups are off by 20% in the median. "
         "doubt One seed cannot separate hogwild from parameter_server and gossip. Run about 5 seeds in all: "
         f"next {typed('run')} -m "
     ) in " ".join(text.split())
@@ -129,8 +130,8 @@ def test_both_clocks_get_the_choice_the_error_and_one_command(tmp_path, monkeypa
 def test_a_sweep_over_workers_says_how_many_to_use_and_why(tmp_path):
     write_workers(tmp_path)
     assert Study(tmp_path).conclude() == (
-        "On sim_numa2, use local_sgd or gossip on 4 workers: "
-        "they are 1.6x as fast as one worker, whose rate is not tuned.\n"
+        "On sim_numa2, use local_sgd on 4 workers: it is 1.6x as fast as one worker.\n"
+        "gossip is not clearly slower.\n"
         "More workers show no gain, since each sample teaches less.\n"
         "all_reduce and parameter_server lose to one worker."
     )
@@ -148,7 +149,9 @@ def test_a_noisy_leader_is_named_beside_a_slower_method_that_clearly_beats_one_w
     for seed, epoch_s in enumerate((0.3, 0.9, 0.45)):
         study.add("noisy", epoch_s, seed=seed)
         study.add("steady", 0.55, seed=seed)
-    assert "use noisy or steady on 4 workers" in study.conclude()
+    assert re.search(
+        "use steady on 4 workers.*\nIt is not clearly slower than the fastest row, noisy", study.conclude()
+    )
 
 
 @pytest.mark.parametrize(("leading", "steady"), [(4, 8), (8, 4)])
@@ -157,7 +160,7 @@ def test_a_noisy_leader_is_named_beside_another_number_of_workers_that_clearly_b
     for seed, epoch_s in enumerate((0.2, 0.9, 0.3)):
         study.add("ddp", epoch_s, workers=leading, seed=seed)
         study.add("ddp", 0.55, workers=steady, seed=seed)
-    assert f"the fastest so far, ddp on {leading} workers, has 2.6x" in study.conclude()
+    assert re.search(f"use ddp on {steady} workers.*\n.*the fastest row, ddp on {leading} workers", study.conclude())
 
 
 def test_a_method_that_loses_to_a_recommended_one_is_not_recommended(tmp_path):
@@ -166,7 +169,7 @@ def test_a_method_that_loses_to_a_recommended_one_is_not_recommended(tmp_path):
         study.add("noisy", epoch_s, seed=seed)
         study.add("steady", 0.55, seed=seed)
         study.add("slow", 0.9, seed=seed)
-    assert "use noisy or steady on 4 workers" in study.conclude()
+    assert "use steady on 4 workers" in study.conclude() and "slow " not in study.conclude()
 
 
 def test_a_row_that_loses_to_the_same_method_on_fewer_workers_is_not_recommended(tmp_path):
@@ -175,7 +178,46 @@ def test_a_row_that_loses_to_the_same_method_on_fewer_workers_is_not_recommended
         study.add("noisy", epoch_s, workers=8, seed=seed)
         study.add("steady", 0.92, workers=8, seed=seed)
         study.add("steady", 0.6, workers=2, seed=seed)
-    assert "the fastest so far, noisy on 8 workers," in study.conclude()
+    assert "use steady on 2 workers" in study.conclude()
+
+
+def test_the_fewest_workers_that_are_not_clearly_slower_are_recommended_and_alone_in_bold(tmp_path):
+    study = Study(tmp_path)
+    for seed, luck in enumerate((0.8, 1.0, 1.2)):
+        study.add("ddp", 0.6, workers=2, seed=seed)
+        study.add("ddp", 0.3, workers=4, seed=seed)
+        study.add("gossip", 0.31, workers=4, seed=seed)
+        study.add("ddp", 0.26 * luck, workers=8, seed=seed)
+    assert study.conclude().startswith("On sim_numa2, use ddp on 4 workers: it is 3.")
+    (bold,) = re.findall('<tr class="winner">(.*?)</tr>', study.compare().to_html())
+    assert re.findall(">([^<]+)</td>", bold)[1:3] == ["ddp", "4"]
+
+
+def test_a_conclusion_names_the_optimizer_and_the_methods_that_blew_up_and_a_ranking_has_the_test_loss(tmp_path):
+    study = Study(tmp_path)
+    optimizer = yaml.safe_load((CONF / "algorithm/optimizer/adam.yaml").read_text())
+    for workers in (2, 4):
+        study.add("ddp", 1 / workers, workers=workers, follows={"optimizer": optimizer}, eval__loss=0.625)
+        study.add("server", 0.6, needs=40, workers=workers, **{BLEW_UP: True})
+    study.add("gossip", 0.6, workers=2)
+    study.add("gossip", 0.6, needs=40, workers=4, **{BLEW_UP: True})
+    conclusion = study.conclude()
+    assert "use ddp on 4 workers with the optimizer adam: " in conclusion
+    assert re.search("Runs of (server and gossip on 4 workers|gossip on 4 workers and server) blew up.", conclusion)
+    assert re.search(r" test .*\n# .* loss .*\n1 ddp .* 0\.625 ", repr(study.compare()))
+
+
+@pytest.mark.parametrize("source", ["user", "problem", "search"])
+def test_only_a_sweep_at_the_users_rate_says_so_and_urges_a_tuning(tmp_path, capsys, source):
+    study = Study(tmp_path)
+    for workers in (2, 4):
+        command = f"twinclock tune hardware.num_workers={workers}"
+        tuning = {"speedup__tune_command": command, "speedup__baseline_tuned": False}
+        study.add("ddp", 1 / workers, workers=workers, run__rate_source=source, **tuning)
+    ending = read_ending(tmp_path, capsys)
+    assert ("On sim_numa2 at your learning rate, use" in ending) == (source == "user")
+    assert ("next        twinclock tune hardware.num_workers=2,4" in ending) == (source == "user")
+    assert ("baseline=tuned" in repr(study.compare())) == (source == "user")
 
 
 def test_variants_that_win_together_are_named_with_their_workers(tmp_path):

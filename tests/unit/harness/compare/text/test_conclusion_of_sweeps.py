@@ -36,9 +36,7 @@ def test_the_first_panels_are_over_the_swept_number(study):
 
 def test_the_conclusion_names_the_optimum_and_what_limits_each_side(study):
     add_periods(study, luck=(0.99, 1.0, 1 / 0.99))
-    assert study.conclude() == (
-        "On sim_numa2, use local(period=8) on 4 workers: it is 4.00x as fast as one worker, whose rate is not tuned."
-    )
+    assert study.conclude() == ("On sim_numa2, use local(period=8) on 4 workers: it is 4.00x as fast as one worker.")
     assert study.list_limits() == [
         "At period=1, local spends 75% of its workers' time communicating.",
         "At period=64, local needs 3.00x as many samples as at period=8.",
@@ -50,14 +48,14 @@ def test_a_lead_that_the_interval_does_not_support_is_not_claimed(study):
     for seed, epoch_s in enumerate((0.3, 0.6, 0.35)):
         study.add("local", epoch_s, seed=seed, typed={"period": 2})
         study.add("local", 0.5, seed=seed, typed={"period": 4})
-    assert "use local(period=2) or local(period=4) on 4 workers" in study.conclude()
+    assert "local(period=4) is not clearly slower" in study.conclude()
     assert "these seeds cannot separate local(period=2) from local(period=4)" in repr(study.compare())
 
 
 def test_single_runs_that_are_close_count_as_equal(study):
     for period, epoch_s in ((1, 1.0), (2, 0.52), (4, 0.5)):
         study.add("local", epoch_s, typed={"period": period})
-    assert "use local(period=4) or local(period=2) on 4 workers: they are 1.92x to 2.00x as fast" in study.conclude()
+    assert "it is 2.00x as fast as one worker.\nlocal(period=2) is not clearly slower" in study.conclude()
 
 
 def test_a_sweep_that_never_pays_says_so(study):

@@ -34,6 +34,7 @@ def write_job(sweep, number, overrides, caveat=None, **summary):
     """Write a job of a sweep with its command to tune, and with Hydra's copy of its overrides."""
     settings = dict(word.split("=") for word in overrides.split())
     summary = {"speedup/tune_command": f"twinclock tune {overrides}", "perf/time_per_epoch_s": 1.0} | summary
+    summary["run/rate_source"] = "problem"
     store_caveats_(summary, [caveat])
     folder = sweep / f"{number}-{settings['algorithm']}"
     write_run(folder, algorithm=settings["algorithm"], workers=int(settings["hardware.num_workers"]), **summary)

@@ -33,7 +33,7 @@ def comparison(grid):
 def test_the_conclusion_names_each_winner_and_where_it_wins(grid):
     assert grid.conclude() == (
         "On sim_numa2 at bandwidth=10 GB/s, use gossip on 4 workers: "
-        "it is 13.3x as fast as one worker, whose rate is not tuned.\n"
+        "it is 13.3x as fast as one worker.\n"
         "gossip may be faster still on more workers.\n"
         "ddp wins at bandwidth=1 MB/s, ddp and gossip tie at bandwidth=100 MB/s, "
         "and gossip wins at bandwidth=10 GB/s."

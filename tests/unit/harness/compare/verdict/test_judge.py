@@ -110,7 +110,7 @@ def test_numbers_and_options_that_are_two_percent_apart_both_tie(tmp_path, typed
     study.add("a", 0.5, typed=typed)
     study.add("a", 0.51, typed={key: value * 2})
     comparison = study.compare()
-    assert re.search(r"use a\S+ or a\S+ on 4 workers", repr(comparison)) and "to decide" not in repr(comparison)
+    assert re.search(r"a\S+ is not clearly slower", repr(comparison)) and "to decide" not in repr(comparison)
     assert comparison.to_dataframe()["simulated_ties_with_best"].all() and comparison.winners["winner"].isna().all()
 
 

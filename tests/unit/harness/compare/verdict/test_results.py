@@ -34,8 +34,8 @@ def grid(tmp_path_factory):
 def test_the_conclusion_and_the_map_name_no_winner_that_is_slower_than_one_worker(grid):
     (answers,) = grid.answers.values()
     assert answers[0][1] == (
-        "On sim_numa2, use ddp or gossip on 16 workers: "
-        "they are 2.22x to 2.6x as fast as one worker, whose rate is not tuned.\n"
+        "On sim_numa2, use ddp on 16 workers: it is 2.6x as fast as one worker.\n"
+        "gossip is not clearly slower.\n"
         "More workers show no gain, since the throughput grows too little."
     )
     assert [note.text.replace("<br>", " ") for note in grid.figures["winners"].layout.annotations] == [
