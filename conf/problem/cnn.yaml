@@ -13,4 +13,5 @@ minibatch_size: 32  # samples per worker and step
 minibatch_learning_rate: 0.2  # learning rate for batches of minibatch_size
 target_loss: 0.1  # train/loss; about 5 epochs of sequential SGD with minibatches on the digits
 training_hints:  # further defaults for algorithms (docs/reference/options.md)
+  scaling: {exponent: 1.0, critical_batch: 64, epochs: 10.0}  # how the rate and the budget follow the global batch, as in a recipe
   measured_on: {path: null}  # the data that the rates suit; on others, trial steps find a stable rate

@@ -17,6 +17,7 @@ dtype: float32  # dtype of model and data; or float64
 learning_rate: 0.07  # learning rate of per-sample SGD on rows of norm 1
 minibatch_size: 512  # samples per worker and step, for algorithms that take batches
 minibatch_learning_rate: 36.0  # learning rate for batches of minibatch_size
-target_loss: 0.36  # train/loss; about 3 epochs of sequential SGD on the synthetic rows, 1 on a9a
+target_loss: 0.36  # train/loss; about 3 epochs of sequential SGD on the synthetic rows
 training_hints:  # further defaults for algorithms (docs/reference/options.md)
+  scaling: {exponent: 1.0, critical_batch: 4096, epochs: 10.0}  # how the rate and the budget follow the global batch, as in a recipe
   measured_on: {path: null, synthetic_features: 47236, synthetic_nonzeros_per_sample: 75.0}  # the data that the rates suit; on others, trial steps find a stable rate

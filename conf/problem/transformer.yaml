@@ -24,4 +24,5 @@ minibatch_size: 16  # samples per worker and step
 minibatch_learning_rate: 0.3  # learning rate for batches of minibatch_size
 target_loss: 0.6  # train/loss; about 3 epochs of sequential SGD with minibatches on the synthetic text
 training_hints:  # further defaults for algorithms (docs/reference/options.md)
+  scaling: {exponent: 1.0, critical_batch: 16, epochs: 5.0}  # how the rate and the budget follow the global batch, as in a recipe
   measured_on: {path: null}  # the data that the rates suit; on others, trial steps find a stable rate

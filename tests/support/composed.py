@@ -8,14 +8,18 @@ import functools
 from caches import cache_default_data
 from omegaconf import DictConfig, OmegaConf, open_dict
 from quick_problem import name_problem
+from rich.console import Console
 
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup
+from harness.runner.execute import execute_setup
+from harness.runner.identity import describe_run
 from harness.runner.program.making import make_program
 from harness.runner.setup import Setup
 from harness.settings.composing import composed
 from harness.settings.folders import CONF
 from harness.settings.invocation import restored
+from harness.terminal.progress import Progress
 
 cache_default_data()
 
@@ -48,6 +52,12 @@ def execution(*overrides: str):
     """Return what the hardware returns for `python run.py *overrides`."""
     run = setup(*overrides)
     return run.machine.execute(make_program(run), lambda samples: None)
+
+
+def summarize(*overrides: str) -> dict:
+    """Return the summary of `python run.py *overrides`, without a baseline or a record."""
+    run = setup(*overrides, "tracking=none", "baseline=none")
+    return execute_setup(run, describe_run(run, {}, None), "", Progress(Console(quiet=True))).summary
 
 
 def node(component: str) -> DictConfig:

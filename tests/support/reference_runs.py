@@ -18,6 +18,7 @@ from harness.runner.program.making import make_program
 STORED = Path(__file__).parents[1] / "compatibility/reference_runs.json"
 MLP = "problem=digits_mlp problem.hidden_sizes=[12,12,12] budget.epochs=0.1 algorithm.batch_size=10"
 TEXT = "problem=transformer problem.synthetic_characters=200 problem.context=8 budget.epochs=1 algorithm.batch_size=4"
+TEXT += " problem.training_hints.scaling=null"  # the stored figures have the unscaled learning rate
 ADAMW = "algorithm/optimizer=adamw algorithm.learning_rate=0.01 algorithm.accumulate=2 algorithm.max_grad_norm=0.1"
 MESH = f"algorithm=parallel_3d {TEXT}"
 VARIANTS = {

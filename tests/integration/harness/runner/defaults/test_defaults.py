@@ -49,7 +49,7 @@ def typed(*overrides, config_dir=None):
         (["algorithm=ddp", ADAMW], 0.3, 10),
         (["algorithm=ddp", ADAMW, FEW], 0.3, 10),
         (["algorithm=ddp", ADAMW, "problem=huggingface", "problem.path=a.txt"], 1e-4, 10),
-        (["algorithm=ddp", "algorithm/optimizer=torch", "problem=cnn"], 0.01, 10),
+        (["algorithm=ddp", "algorithm/optimizer=torch", "problem=cnn"], 0.01, 40),
         (["algorithm=ddp", FEW], 1024, 10),
         (["algorithm=ddp", "problem.l2=1e-12"], 1024, 10),
         (["algorithm=ddp", "algorithm.linear_scaling=true"], 128, 10),
