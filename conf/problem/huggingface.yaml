@@ -35,5 +35,7 @@ float32_logits: true  # the loss converts logits of 16 bits to float32; false sa
 dtype: float32  # dtype of weights and activations; or bfloat16, float64
 learning_rate: 1.0e-4  # learning rate for algorithms that take one sample at a time
 minibatch_size: 8  # samples per worker and step
-minibatch_learning_rate: 1.0e-4  # learning rate for batches of minibatch_size; it suits fine-tuning with algorithm/optimizer=adamw
+minibatch_learning_rate: 1.0e-4  # learning rate for batches of minibatch_size; it suits fine-tuning with AdamW
 target_loss: null  # the train/loss to reach; null for none
+training_hints:  # further defaults for algorithms (docs/reference/options.md)
+  optimizer: adamw  # the option of algorithm/optimizer that replaces plain SGD

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from harness.errors import require
-from harness.rules import Component, Positive, UpToOne
+from harness.rules import Component, Count, Positive, UpToOne
 
 
 class Suggestion(NamedTuple):
@@ -38,6 +38,9 @@ class Hints(Component):
         measured_on: the settings of the data that the problem's rates were measured on, each as a value or as
             [lowest, highest]. With other values, trial steps find a stable rate.
         torchvision_name: the folder of the problem's images below a root of torchvision, such as "MNIST".
+        optimizer: the option of `algorithm/optimizer` that replaces a default of plain SGD. A recipe goes before it.
+        unmerged_samples: the most samples of other workers that a replica of a shared model may miss between two
+            merges; None for the usual limit, which holds only for more than two replicas.
     """
 
     scaling: BatchScaling | None = None
@@ -45,6 +48,8 @@ class Hints(Component):
     algorithms: dict[str, dict[str, Any]] | None = None
     measured_on: dict[str, Any] | None = None
     torchvision_name: str | None = None
+    optimizer: str | None = None
+    unmerged_samples: Count | None = None
 
     def find_rate(self, optimizer: str) -> float | None:
         """Return the rate for the name of an optimizer's class, in any case; None if there is none."""

@@ -33,6 +33,8 @@ def list_optimizer_names(setup: Setup) -> list[str]:
         return []
     kind = optimizer_class(optimizer.name) if isinstance(optimizer, TorchOptimizer) else type(optimizer)
     option = setup.invocation.choices.get("algorithm/optimizer") or "sgd"  # a recipe may have replaced sgd
+    if option == "sgd" and setup.problem.recipe is None:
+        option = get_hints(setup.problem).optimizer or option
     return [kind.__name__] if option == "sgd" else [option, kind.__name__]
 
 

@@ -50,11 +50,11 @@ def read_recipe_optimizer(setup: Setup) -> DictConfig:
     return cast(DictConfig, OmegaConf.merge(option, recipe.optimizer_settings or {}))
 
 
-def read_optimizer_option(setup: Setup, name: str) -> DictConfig:
-    """Return the settings of the option of `algorithm/optimizer` that a recipe names."""
+def read_optimizer_option(setup: Setup, name: str, field: str = "problem.recipe.optimizer") -> DictConfig:
+    """Return the settings of the option of `algorithm/optimizer` that the setting `field` names."""
     files = {file.stem: file for file in option_files(setup.invocation.sources, "algorithm/optimizer")}
     if name not in files:
-        raise UserError(f"problem.recipe.optimizer={name} is no algorithm/optimizer: use {'|'.join(sorted(files))}")
+        raise UserError(f"{field}={name} is no algorithm/optimizer: use {'|'.join(sorted(files))}")
     return with_parts(files[name], "algorithm/optimizer")
 
 
