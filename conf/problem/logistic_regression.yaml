@@ -16,7 +16,7 @@ dtype: float32  # dtype of model and data; or float64
 learning_rate: 0.25  # learning rate of per-sample SGD on rows of norm 1
 minibatch_size: 512  # samples per worker and step, for algorithms that take batches
 minibatch_learning_rate: 128.0  # learning rate for batches of minibatch_size
-target_loss: 0.33  # train/loss; about 3 epochs of sequential SGD on the synthetic rows, 1 on a9a
+target_loss: 0.33  # train/loss; about 3 epochs of sequential SGD on the synthetic rows
 training_hints:  # further defaults for algorithms (docs/reference/options.md)
   scaling: {exponent: 1.0, critical_batch: 4096, epochs: 10.0}  # how the rate and the budget follow the global batch, as in a recipe
   learning_rates: {Adam: 0.3, Muon: 0.3, SignSGD: 0.1}  # rates of other optimizers than SGD

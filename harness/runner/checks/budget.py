@@ -5,13 +5,7 @@ from harness.runner.evaluation.live import EVERY_S
 from harness.runner.evaluation.snapshots import Evaluator
 from harness.runner.program.evaluation_place import find_obstacle_to_waiting
 from harness.runner.setup import Setup
-from harness.settings.build import class_path
-from harness.settings.folders import CONF
-from harness.settings.options import with_parts
 from harness.target import LOSS
-
-_DATA = ("path", "label_noise")  # with other values of these settings, a problem has another least loss
-_TARGETS = ("target.loss=", "target.value=", "problem.target_loss=")  # overrides by which a user sets the target
 
 
 def check_budget(setup: Setup) -> list[str]:
@@ -104,26 +98,3 @@ def why_length_matters(setup: Setup) -> str:
     if schedule is None or not schedule.follows_budget:
         return ""
     return "the learning rate of algorithm/schedule depends on it"
-
-
-def note_borrowed_target(setup: Setup) -> list[str]:
-    """Say where a default target comes from, if it was chosen for other data than the run's."""
-    problem = setup.problem
-    target = setup.settings.target
-    data_settings = {name: getattr(problem, name) for name in _DATA if getattr(problem, name, None) is not None}
-    is_typed = any(override.lstrip("+").startswith(_TARGETS) for override in setup.invocation.overrides)
-    if not data_settings or is_typed or target.metric != LOSS or target.level is None:
-        return []
-    files = {file.stem: with_parts(file, "problem") for file in sorted((CONF / "problem").glob("*.yaml"))}
-    sources = {}  # the YAML files of the built-in problems that have this class and this target, by their names
-    for option, node in files.items():
-        if node.get("_target_") == class_path(problem) and node.get("target_loss") == target.level:
-            sources[option] = node
-    source_settings = (dict(node.items_ex(resolve=False)) for node in sources.values())
-    has_source_data = any(data_settings.items() <= settings.items() for settings in source_settings)  # a subset test
-    if not sources or has_source_data:
-        return []
-    option, node = next(iter(sources.items()))
-    chosen_for = f"problem.path={node.path}" if node.get("path") else f"the synthetic data of problem={option}"
-    actual_data = " ".join(f"problem.{name}={value}" for name, value in data_settings.items())
-    return [f"target.loss={target.level:g} was chosen for {chosen_for}, not for {actual_data}: set your own, or null"]

@@ -90,7 +90,8 @@ def check_shard_sizes(setup: Setup) -> list[str]:
         raise UserError(f"{BY_SIZE} cannot work, since {reason}: {fix}, or set data.weights=equal")
     largest_weight = max(sizes) * len(sizes) / sum(sizes)
     if setup.hardware.known_settings.stragglers and not setup.algorithm.synchronous:
-        return [f"{BY_SIZE} lengthens a straggler's steps as much as it is slower: lower algorithm.learning_rate"]
+        longer = f"{BY_SIZE} lengthens a straggler's steps as much as it is slower"
+        return [f"{longer}: lower algorithm.learning_rate if the loss is unsteady"]
     if largest_weight <= LONG_STEPS or averages_gradients(setup):
         return []
     longer = f"{BY_SIZE} makes the steps on the largest shard {largest_weight:.3g} times as long"

@@ -1,18 +1,12 @@
 """Warns before a run about settings that work, but perhaps not as the user expects."""
 
-from algorithms.parts.optimizers.built_in import Adam
 from harness.core.declarations.preflight import WHOLE_STEP
 from harness.environment import torch_private, torch_versions
-from harness.problems.hints import get_hints
-from harness.problems.recipe import Recipe
 from harness.records.record import has_run
 from harness.runner.identity import find_changed_settings
 from harness.runner.program.eager_figures import describe_real_run, is_priced_as_fused
 from harness.runner.setup import Setup
 from harness.settings.ignored import describe_ignored_settings
-
-LONG_FOR_ADAM = 0.02  # the lowest rate of Adam that gets a warning: at least ten times the usual one
-FAR_ABOVE = 10.0  # if the problem's file has a rate for Adam, a warning also needs this many times that rate
 
 
 def warn_about_settings(setup: Setup) -> list[str]:
@@ -25,29 +19,6 @@ def warn_about_settings(setup: Setup) -> list[str]:
     if setup.algorithm.compared_with != "nothing" and size > num_samples and setup.problem.training_stream is None:
         notices.append(f"algorithm.batch_size={size}: a batch has some of the {num_samples:,} samples more than once")
     return notices
-
-
-def warn_about_learning_rate(setup: Setup) -> list[str]:
-    """Return a warning if Adam has a learning rate meant for SGD: Adam moves every element by about that much."""
-    optimizer = setup.algorithm.known_settings.optimizer
-    if not isinstance(optimizer, Adam) or "learning_rate" in setup.preflight.unused:
-        return []
-    rate = setup.algorithm.learning_rate
-    adams_rate = _find_adams_rate(setup)
-    is_default = "algorithm.learning_rate" in setup.suited  # a rule for defaults has chosen it
-    is_known_to_work = adams_rate is not None and (is_default or rate < FAR_ABOVE * adams_rate)
-    if is_known_to_work or rate < LONG_FOR_ADAM:
-        return []
-    fix = f"try algorithm.learning_rate={adams_rate or 1e-3:g}"
-    return [f"algorithm.learning_rate={rate:g} suits SGD, but is high for algorithm/optimizer=adam or adamw: {fix}"]
-
-
-def _find_adams_rate(setup: Setup) -> float | None:
-    """Return the rate that the problem's file has for Adam, or None."""
-    recipe = setup.problem.recipe
-    if isinstance(recipe, Recipe) and recipe.optimizer in ("adam", "adamw"):
-        return recipe.learning_rate
-    return get_hints(setup.problem).find_rate("Adam")
 
 
 def note_compiling(setup: Setup) -> list[str]:

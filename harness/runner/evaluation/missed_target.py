@@ -14,6 +14,7 @@ from algorithms.base import Algorithm
 from harness.records.metrics import Row, Summary
 from harness.records.trend import FEWEST, FURTHEST, RESERVE, Trend, extrapolate_epochs, judge_trend
 from harness.runner.evaluation.decayed_rate import describe_decayed_rate
+from harness.runner.evaluation.high_rate import describe_high_rate
 from harness.runner.evaluation.vanished_rate import describe_vanished_rate
 from harness.runner.setup import Setup
 from harness.runner.shard_sizes import blame_unequal_shards
@@ -64,14 +65,15 @@ def diagnose_run(
 def revise_target_advice(advice: Advice, setup: Setup, samples: int = 0, rows: Sequence[Row] = ()) -> str:
     """Return the text of the advice on a missed target, or a cause that the curve does not show, if there is one.
 
-    A vanished or decayed learning rate is such a cause. So are unequal shards, unless more epochs reach the target.
+    A vanished or decayed learning rate is such a cause. So are unequal shards and a rate that is too high for Adam,
+    unless more epochs reach the target.
 
     Args:
         samples: the number of samples that the run has trained on.
     """
     cause = describe_vanished_rate(setup, samples) or blame_decayed_rate(advice, setup, rows)
     if not cause and advice.epochs is None:
-        cause = blame_unequal_shards(setup)
+        cause = blame_unequal_shards(setup) or describe_high_rate(setup)
     return cause or advice.text
 
 

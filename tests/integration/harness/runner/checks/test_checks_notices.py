@@ -15,7 +15,7 @@ RING, APART = ["algorithm.merge=ring"], "algorithm.sharing=replica_per_worker"
     [
         ("svrg", "matrix_completion", True),
         ("sgld", "matrix_completion", False),  # it gets minibatches
-        ("hogwild", "cnn", True),
+        ("hogwild", "cnn", False),  # it gets minibatches
         ("hogwild", "matrix_completion", False),
         ("svrg", "logistic_regression", False),
         ("all_reduce", "digits_mlp", False),  # which has a kernel for no problem
@@ -145,13 +145,14 @@ def test_events_beyond_the_budget_are_noted(chosen, named):
 
 
 def test_settings_with_an_effect_are_in_the_run_name():
-    setup, notices = checked("algorithm=hogwild", "hardware=sim_numa2", "algorithm.sharing=hot_replica", *RING)
+    replicas = ["algorithm.sharing=hot_replica", "hardware.num_workers=2"]
+    setup, notices = checked("algorithm=hogwild", "hardware=sim_numa2", *replicas, *RING)
     assert not notices and "(sharing=hot_replica, merge=ring)" in describe_run(setup, {}, None).name.replace(",", ", ")
 
 
 def test_more_hot_coordinates_than_the_model_has_are_noted():
     few = ["problem.synthetic_samples=1000", "problem.synthetic_features=300", "algorithm.sharing=hot_replica"]
-    _, notices = checked("algorithm=hogwild", "hardware=sim_numa2", *few)
+    _, notices = checked("algorithm=hogwild", "hardware=sim_numa2", "hardware.num_workers=2", *few)
     assert [lacks(each, "algorithm.hot_coordinates=16384", "300", "replica_per_worker") for each in notices] == [[]]
 
 
@@ -223,20 +224,6 @@ def test_the_extra_memory_of_a_split_backward_pass_is_noted(order, noted):
 def test_unknown_device_memory_is_noted(hardware, noted):
     _, notices = checked("algorithm=fsdp", PREDICTED[0], f"hardware={hardware}", "hardware.num_workers=8")
     assert any(each.startswith("hardware.compute.memory_bytes=null") for each in notices) == noted
-
-
-@pytest.mark.parametrize(
-    ("settings", "noted"),
-    [
-        (["algorithm/optimizer=adamw", "algorithm.learning_rate=0.25"], True),
-        (["algorithm/optimizer=adamw"], False),  # the default gives way
-        (["algorithm/optimizer=adamw", "algorithm.learning_rate=0.001"], False),
-        ([], False),
-    ],
-)
-def test_a_learning_rate_for_sgd_gets_a_note_with_adam(settings, noted):
-    _, notices = checked("algorithm=zero1", "problem=transformer", "hardware=sim_ethernet", *settings)
-    assert any(each.startswith("algorithm.learning_rate=") and "suits SGD" in each for each in notices) == noted
 
 
 def test_asymmetric_ranks_with_collapse_are_refused_during_the_checks():

@@ -1,4 +1,4 @@
-"""A preset's test file belongs to its own training file."""
+"""A preset's test file and target belong to its own training data."""
 
 import gzip
 
@@ -40,6 +40,7 @@ def test_the_presets_file_keeps_its_test_file_under_the_names_that_people_give_i
     setup = unchecked("problem=a9a", "algorithm=sgd", "hardware=sim_numa2", f"problem.path='{name}'")
     assert setup.problem.test_path == ("a9a.t" if name in SAVED else None)
     assert setup.problem.num_samples == (20 if name in SAVED else 18)
+    assert setup.settings.target.loss == (0.33 if name in SAVED else None)
 
 
 @pytest.mark.parametrize(("path", "test_path"), [("a9a.txt", "a9a.t.txt"), ("data/a9a.txt", "data/a9a.t")])
@@ -59,3 +60,34 @@ def test_a_saved_file_without_its_test_file_holds_rows_out(tmp_path, monkeypatch
         unchecked("problem=a9a", "algorithm=sgd", "hardware=sim_numa2", "problem.path=a9a.txt").problem.num_samples
         == 18
     )
+
+
+@pytest.mark.parametrize(
+    ("typed", "target"),
+    [
+        ("problem=logistic_regression problem.path=mine.txt", None),
+        ("problem=logistic_regression problem.path=mine.txt target.metric=eval/loss", None),
+        ("problem=logistic_regression problem.path=mine.txt target.loss=0.33", 0.33),
+        ("problem=logistic_regression problem.path=mine.txt problem.target_loss=0.33", 0.33),
+        ("problem=logistic_regression problem.path=mine.txt target.value=0.6", 0.6),
+        ("problem=logistic_regression problem.synthetic_samples=500", 0.33),
+        ("problem=logistic_regression problem.synthetic_label_noise=0.3", None),
+        ("problem=least_squares problem.noise=1", None),
+        ("problem=mnist1d problem.label_noise=0", None),
+        ("problem=mnist1d problem.label_noise=0.5", 1.78),
+        ("problem=transformer problem.path=mine.txt", None),
+        ("problem=shakespeare problem.path=mine.txt", None),
+        ("problem=shakespeare problem.path=null", None),
+        ("problem=shakespeare problem.path=texts/tinyshakespeare.txt.gz", 2.1),
+        ("problem=fashion_mnist problem.path=/usr/share/datasets/fashion-mnist", 0.4),
+        ("problem=fashion_mnist problem.path=root", 0.4),
+        ("problem=fashion_mnist problem.path=root/FashionMNIST/raw", 0.4),
+        ("problem=fashion_mnist problem.path=root/MNIST", None),
+    ],
+)
+def test_other_data_have_only_a_target_that_the_user_gave(typed, target, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "mine.txt").write_text(ROWS)
+    (tmp_path / "root/FashionMNIST/raw").mkdir(parents=True)
+    setup = unchecked("algorithm=sgd", "algorithm.learning_rate=0.1", "hardware=sim_numa2", *typed.split())
+    assert setup.settings.target.level == target

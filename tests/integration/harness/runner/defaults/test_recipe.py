@@ -4,13 +4,14 @@ from dataclasses import dataclass
 
 import pytest
 import torch
-from composed import checked, execution, setup
+from composed import execution, setup
 from omegaconf import open_dict
 
 from algorithms.parts.optimizers.built_in import Adam, PlainSGD
 from harness.errors import UserError
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.build import build_setup
+from harness.runner.evaluation.high_rate import describe_high_rate
 from harness.runner.identity import describe_run
 from harness.settings.composing import composed
 from twinclock import GradientAlgorithm, SharedModelAlgorithm
@@ -122,9 +123,9 @@ def test_the_recipes_optimizer_replaces_plain_sgd_unless_that_is_chosen():
 
 def test_a_rate_that_the_recipe_gives_to_adam_is_not_called_one_for_sgd():
     command = [*TINY, *ADAM, "problem.recipe.learning_rate=0.02", "algorithm=all_reduce"]
-    assert not [note for note in checked(*command)[1] if "suits SGD" in note]
-    (note,) = (note for note in checked(*command, "algorithm.learning_rate=0.5")[1] if "suits SGD" in note)
-    assert note.endswith("try algorithm.learning_rate=0.02")
+    assert not describe_high_rate(setup(*command))
+    advice = describe_high_rate(setup(*command, "algorithm.learning_rate=0.5"))
+    assert advice.endswith("try algorithm.learning_rate=0.02")
 
 
 def test_the_baseline_of_the_scaling_study_is_the_same_for_all_algorithms_and_workers():
@@ -140,17 +141,6 @@ def test_the_name_of_a_run_says_that_the_scaling_study_has_made_its_server_synch
     small = ["experiment=scaling", "problem.samples=3000", "problem.test_samples=10"]
     name = describe_run(setup(*small, "algorithm=parameter_server"), {}, None).name
     assert name.startswith("sim-parameter_server(consistency=synchronous)-")
-
-
-def test_a_target_of_other_data_says_where_it_comes_from(tmp_path):
-    (tmp_path / "prose.txt").write_text("Some words. " * 200)
-    chosen = ["algorithm=all_reduce", "problem=transformer", "hardware=sim_cpu", f"problem.path={tmp_path}/prose.txt"]
-    chosen.insert(0, "algorithm.learning_rate=0.1")  # this needs no trials
-    (note,) = (each for each in checked(*chosen)[1] if "target.loss" in each)
-    assert note.startswith("target.loss=0.6 was chosen for the synthetic data of problem=transformer, not for ")
-    for others in (chosen[:-1], [*chosen, "target.loss=2"], [*TINY, "algorithm=sgd"]):
-        assert not [each for each in checked(*others)[1] if "was chosen for" in each]
-    assert [each for each in checked(*TINY, "algorithm=sgd", "problem.label_noise=0")[1] if "was chosen for" in each]
 
 
 def test_fsdp_gathers_small_blocks_together_with_the_same_result():
