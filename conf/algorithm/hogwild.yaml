@@ -9,7 +9,7 @@ learning_rate: ${problem.learning_rate}  # learning rate
 batch_size: 1  # samples per update; 1 runs the problem's native kernel where it has one
 sharing: shared  # shared, replica_per_worker, replica_per_node or hot_replica (of the hottest coordinates only)
 merge: delta_sum  # how replicas are merged: delta_sum, average or ring
-merge_every: 8192  # samples that a worker processes between two merges of its replica; with too many, delta_sum diverges
+merge_every: 8192  # samples that a worker processes between two merges of its replica; the default is lower for many replicas, since delta_sum diverges with too many
 hot_coordinates: 16384  # coordinates that hot_replica replicates: features, or rows of factors
 locking: none  # none, atomic, global_spin, global_mutex, per_coordinate or round_robin; a real run counts waiting for these locks as computing
 layout: as_given  # memory layout of the model: as_given, scattered (random order), by_heat (hottest first) or padded (a cache line per coordinate)

@@ -11,3 +11,6 @@ learning_rate: 0.005  # learning rate of per-sample SGD; it diverges near 2 / |a
 minibatch_size: 32  # samples per worker and step, for algorithms that take batches
 minibatch_learning_rate: 0.16  # learning rate for batches of minibatch_size
 target_loss: 0.006  # train/loss; about 4 epochs of sequential SGD, 0.0049 at the optimum
+training_hints:  # further defaults for algorithms (docs/reference/options.md)
+  scaling: {exponent: 1.0, critical_batch: 128, epochs: 10.0}  # how the rate and the budget follow the global batch, as in a recipe
+  unmerged_samples: 128  # replicas of a shared model merge before each has missed more samples of the others

@@ -21,4 +21,5 @@ minibatch_learning_rate: 120.0  # learning rate for batches of minibatch_size
 target_loss: 0.1  # train/loss; about 3.5 epochs of sequential SGD on the synthetic ratings, with such minibatches too
 training_hints:  # further defaults for algorithms (docs/reference/options.md)
   scaling: {exponent: 1.0, critical_batch: 32768, epochs: 10.0}  # how the rate and the budget follow the global batch, as in a recipe
+  unmerged_samples: 65536  # replicas of a shared model merge before each has missed more samples of the others
   measured_on: {path: null, synthetic_users: 6040, synthetic_items: 3706}  # the data that the rates suit; on others, trial steps find a stable rate

@@ -72,6 +72,7 @@ LECTURE = Lecture(
     sweep=(
         "algorithm=hogwild",
         "algorithm.sharing=replica_per_worker",
+        "algorithm.merge_every=8192",  # the lesson is on caches, and frequent merges would hide it
         "data=sharded",
         "problem=logistic_regression",
         "problem.synthetic_samples=6000",

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import Any, cast
 
 from algorithms.parts.combining.rules import find_combining
+from hardware.real.machine import RealMachine
 from hardware.real.torchrun import Torchrun
 from harness.records.canonical import digest
 from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
@@ -59,6 +60,15 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
         defaults=describe_defaults(setup, recorded),
         num_hosts=num_hosts,
     )
+
+
+def count_sockets(setup: Setup) -> int:
+    """Return the number of sockets on which a run has workers."""
+    machine = setup.machine
+    if isinstance(machine, RealMachine):
+        return machine.count_sockets()
+    memory = getattr(machine, "memory", None)  # the simulator's model of sockets and caches, if it has one
+    return memory.num_sockets(setup.num_workers) if memory else 1
 
 
 def count_hosts(setup: Setup) -> int | None:

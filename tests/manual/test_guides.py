@@ -55,12 +55,12 @@ def test_a_result_follows_each_block_of_at_most_two_commands():
 
 
 @pytest.mark.slow
-def test_eight_replicas_blow_up_and_the_remedies_end_with_the_guides_losses(tmp_path):
+def test_eight_replicas_reach_the_target_and_the_variants_end_with_the_guides_losses(tmp_path):
     (line,) = shown(f"{HOGWILD}#Replicas")
     words = [*line.split(), *QUICK]
-    assert "blew up" in command(*words, runs_dir=tmp_path).stdout
+    assert "reached after" in command(*words, runs_dir=tmp_path).stdout
     remedies = re.findall(r"^\| `(\S+)` \| ([\d.]+) \|", page(HOGWILD), re.M)
-    assert len(remedies) == 4
+    assert len(remedies) == 3
     for setting, loss in remedies:
         (found,) = re.findall(r"train/loss (\S+) at the end", command(*words, setting, runs_dir=tmp_path).stdout)
         assert float(found) == pytest.approx(float(loss), abs=0.01), setting  # the guide has two decimals

@@ -33,9 +33,6 @@ from harness.kernels.base import Kernel, Model, SplitModel
 from harness.problems.base import Problem
 from harness.rules import Count, NonNegative, Positive
 
-# On the default problem, training was stable if a replica missed at most this many samples of the others per merge.
-UNSEEN_SAMPLES = 2048
-
 
 @dataclass(frozen=True)
 class SharedModelAlgorithm(Algorithm):
@@ -97,8 +94,7 @@ class SharedModelAlgorithm(Algorithm):
             rule = "must be as_given, as this kernel's coordinates cannot be renumbered"
             is_possible = self.layout == "as_given" or self._can_renumber(problem.kernel)
             require(is_possible, "algorithm.layout", rule, self.layout)
-            notes = [*self._note_full_replication(problem.kernel), *self._note_overshoot(num_workers)]
-            return Preflight(notes=notes, unused=self._find_unused_settings())
+            return Preflight(notes=self._note_full_replication(problem.kernel), unused=self._find_unused_settings())
         rule = "needs a native kernel (algorithm.batch_size=1, and a problem that has one, on CPUs)"
         without_kernel: dict[str, tuple] = {  # the values that each setting may have if torch takes the steps
             "sharing": ("shared", "replica_per_worker", "replica_per_node"),
@@ -131,16 +127,6 @@ class SharedModelAlgorithm(Algorithm):
             return []
         replicates = f"replicates all {kernel.num_coordinates:,} coordinates of the model, as replica_per_worker does"
         return [f"algorithm.hot_coordinates={self.hot_coordinates} {replicates}"]
-
-    def _note_overshoot(self, num_workers: int) -> list[str]:
-        """Warn if the changes of more than two replicas are summed after long stretches without a merge."""
-        if self.sharing != "replica_per_worker" or self.merge == "average" or num_workers <= 2:
-            return []
-        steady = max(1, UNSEEN_SAMPLES // (num_workers - 1))
-        if self.merge_every <= steady:
-            return []
-        cause = f"{num_workers} replicas that add up their changes every {self.merge_every:,} samples can blow up"
-        return [f"{cause}: if the loss rises, set algorithm.merge_every={steady}, or use two workers"]
 
     def _find_unused_settings(self) -> dict[str, str]:
         """Map each setting that has no effect to the setting that disables it."""

@@ -25,7 +25,7 @@ from harness.runner.advice.loading import suggest_more_loaders
 from harness.runner.baselines.setups import FOUND, make_baseline
 from harness.runner.checks.kernels import check_rows
 from harness.runner.checks.loader import why_no_loaders
-from harness.runner.identity import count_hosts, find_changed_settings
+from harness.runner.identity import count_hosts, count_sockets, find_changed_settings
 from harness.runner.setup import Setup
 from harness.runner.shard_sizes import BY_SIZE, describe_unequal_shards, find_obstacle
 from harness.sampling.policies import Partitioned, ShardedPerNode
@@ -263,15 +263,6 @@ def suggest_local_data(setup: Setup) -> list[str]:
     except UserError:
         return []
     return [] if is_denied else [LOCAL_DATA]
-
-
-def count_sockets(setup: Setup) -> int:
-    """Return the number of sockets on which a run has workers."""
-    machine = setup.machine
-    if isinstance(machine, RealMachine):
-        return machine.count_sockets()
-    memory = getattr(machine, "memory", None)  # the simulator's model of sockets and caches, if it has one
-    return memory.num_sockets(setup.num_workers) if memory else 1
 
 
 def _change_settings(setup: Setup, **settings: Any) -> list[str]:

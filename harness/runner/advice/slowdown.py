@@ -87,7 +87,7 @@ def _summarize_slowdown(setup: Setup, summary: Summary, baseline: Summary, alone
     settings = suggest_remedy(main_cause.kind, setup, reached, is_faster_alone, main_cause.cost, summary)
     advice: Summary = {}
     if "algorithm.sharing=replica_per_worker" in settings:
-        sentences.append(f"replicas avoid that, but more than {REPLICAS} of them can blow up")
+        sentences.append(f"replicas avoid that, but more than {REPLICAS} of them must merge often")
     if settings:
         settings += _keep_problem(setup, settings)
         advice["speedup/command"] = format_command(setup, settings)

@@ -13,7 +13,18 @@ name gets the same values, and so do algorithms that compute the same steps.
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from harness.runner.defaults import baseline, batch, epochs, first_run, optimizer, options, rate, sibling, workers
+from harness.runner.defaults import (
+    baseline,
+    batch,
+    epochs,
+    first_run,
+    merges,
+    optimizer,
+    options,
+    rate,
+    sibling,
+    workers,
+)
 from harness.runner.setup import Setup
 from harness.settings.defaults import Defaults
 
@@ -22,6 +33,7 @@ Rule = Callable[[Defaults, Setup], Setup]
 RULES: tuple[Rule, ...] = (
     sibling.take_siblings_conditions_,
     options.drop_foreign_test_file_,
+    options.drop_foreign_target_,
     options.follow_suggestions_,
     options.follow_hints_,
     workers.choose_clients_,
@@ -37,6 +49,7 @@ RULES: tuple[Rule, ...] = (
     batch.choose_minibatch_,
     batch.choose_layout_,
     batch.limit_global_batch_,
+    merges.choose_merge_interval_,
     optimizer.choose_optimizer_,
     rate.choose_rate_,
     epochs.choose_epochs_,

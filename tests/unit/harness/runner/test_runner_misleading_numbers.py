@@ -150,13 +150,12 @@ def test_an_efficiency_of_one_over_the_workers_is_blamed_on_a_fixed_rate(setting
 
 
 @pytest.mark.parametrize("workers", [2, 8])
-def test_suggested_replicas_are_safe_and_others_get_a_note(workers):
+def test_suggested_replicas_are_two_and_need_no_note(workers):
     typed = ["algorithm=hogwild", "hardware=sim_numa2", f"hardware.num_workers={workers}"]
     typed += ["problem.synthetic_samples=2000"]
     advised = setup(*merge_overrides(typed, suggest_remedy("contention", setup(*typed), True, False)))
     assert advised.algorithm.sharing == "replica_per_worker" and not advised.preflight.notes
-    notes = setup(*typed, "algorithm.sharing=replica_per_worker").preflight.notes
-    assert any("blow up" in each for each in notes) == (workers > 2)
+    assert advised.num_workers == 2
 
 
 def test_suggested_local_steps_do_not_keep_the_rate_of_the_global_batch():
