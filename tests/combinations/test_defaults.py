@@ -29,6 +29,7 @@ OF_GLOBAL_BATCH = ("batch_size", "num_workers", "num_clients", "participation", 
 OF_GLOBAL_BATCH += ("linear_scaling", "queue_clients", "data", "tensor", "pipeline", "context")
 OF_ROWS = ("synthetic_features", "synthetic_nonzeros_per_sample")  # the stable rate follows other rows
 OF_BUDGET = ("until_target",)  # this limit takes the place of the epochs
+OF_TARGET = ("label_noise", "synthetic_label_noise")  # data with other noise drop the target
 
 
 def build(settings: Settings) -> Settings:
@@ -83,7 +84,7 @@ def test_a_setting_changes_no_other(number: int) -> None:
     left_out = dice.pick("left out", [{RATE, BATCH, EPOCHS}, {RATE, EPOCHS}, {BATCH, EPOCHS}, {RATE, BATCH}])
     assert build(settings | {key: value for key, value in numbers.items() if key not in left_out}) == usual
 
-    exempt = (*OF_GLOBAL_BATCH, *OF_ROWS, *OF_BUDGET)
+    exempt = (*OF_GLOBAL_BATCH, *OF_ROWS, *OF_BUDGET, *OF_TARGET)
     free = [key for key in numbers if key.rpartition(".")[2] not in exempt]
     for key in dice.shuffle("varied", free):
         try:
