@@ -11,6 +11,7 @@ problem:
   max_samples: 32
   minibatch_size: 4
   evaluated_samples: 8
+  minibatch_learning_rate: 1.0e-4
 algorithm:
   learning_rate: ${problem.minibatch_learning_rate}
 hardware:

@@ -19,7 +19,5 @@ hidden_sizes: [64]  # units of each hidden layer; empty for logistic or linear r
 dtype: float32  # dtype of model and data; or float64
 learning_rate: 0.005  # learning rate for algorithms that take one sample at a time
 minibatch_size: 16  # samples per worker and step
-minibatch_learning_rate: 0.05  # learning rate for batches of minibatch_size
+minibatch_learning_rate: 0.05  # learning rate for batches of minibatch_size; unless you set it, a search starts here
 target_loss: null  # the train/loss to reach; null for none
-training_hints:  # further defaults for algorithms (docs/reference/options.md)
-  measured_on: {path: null}  # the data that the rates suit; on others, trial steps find a stable rate

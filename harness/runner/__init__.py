@@ -8,6 +8,7 @@
     6. record     record.py                   writes the files and the W&B run
 
 `kinds.py` decides whether a run is an ordinary one. `prediction/` has what differs with fake tensors or `timed_as`.
+`rates/` searches the learning rates that nobody gave, between steps 2 and 3.
 `twin/` times a run's own step before `hardware=sim_here` simulates it.
 `resume/` continues a run that a fault or a signal has ended.
 """

@@ -29,6 +29,7 @@ from harness.runner.baselines.origin import Origin
 from harness.runner.baselines.references import References
 from harness.runner.evaluation.curves import Curves
 from harness.runner.input_files import READ_ONCE
+from harness.runner.rates.found import SEARCHED
 from harness.runner.resume.earlier_run import describe_resumable
 from harness.runner.resume.preparation import describe_identity
 from harness.runner.resume.stored_settings import describe_first_weights
@@ -189,6 +190,8 @@ def _describe_start(directory: Path, setup: Setup, info: RunInfo, notes: list[st
     if setup.settings.checkpoint.is_on:
         entries |= describe_resumable(setup, info.config, directory)
         entries |= {"num_samples": setup.problem.num_samples, "step_samples": setup.update_samples}
+    if setup.found_rates is not None:
+        entries[SEARCHED] = vars(setup.found_rates)
     return entries | describe_first_weights(setup) | setup.scaling.describe()
 
 

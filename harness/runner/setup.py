@@ -23,6 +23,7 @@ from harness.records.canonical import digest
 from harness.records.own_steps import OwnStep, Work, find_nearest_step
 from harness.records.tracking import Tracking
 from harness.rules import given_settings
+from harness.runner.rates.found import FoundRates, RateSource
 from harness.runner.scaling import Scaling
 from harness.runner.settings import Settings
 from harness.sampling.policies import DataPolicy, Partitioned
@@ -55,7 +56,10 @@ class Setup:
         budget_recipe: the recipe that has given the run its epochs; None if no recipe has.
         stable_fraction: the fraction of the default learning rate that is stable on the run's data.
         divided_totals: the totals that `${per_worker:...}` divides among the workers, by their settings.
-        taken_from: the sequential run from which a tuning has taken the target; None if it has taken none.
+        taken_from: the sequential run from which the target was taken; None if the run has taken none.
+        rate_source: who gives the run its learning rate. Until a search has ended, the algorithm has its first guess.
+        needs_rate_trials: whether trials search the rate, or find out if stale updates make the user's unstable.
+        found_rates: the result of these trials; None if none have run.
     """
 
     algorithm: Algorithm
@@ -79,6 +83,9 @@ class Setup:
     inherited: Sequence[str] = field(default=(), compare=False, repr=False, kw_only=True)
     divided_totals: Mapping[str, int] = field(default_factory=dict, compare=False, repr=False, kw_only=True)
     taken_from: Learning | None = field(default=None, compare=False, repr=False, kw_only=True)
+    rate_source: RateSource = field(default="user", compare=False, repr=False, kw_only=True)
+    needs_rate_trials: bool = field(default=False, compare=False, repr=False, kw_only=True)
+    found_rates: FoundRates | None = field(default=None, compare=False, repr=False, kw_only=True)
 
     @property
     def num_workers(self) -> int:
@@ -244,6 +251,11 @@ class Setup:
                     algorithm = _replace_setting(algorithm, name, max(1, total // num_workers))
         hardware = replace(self.hardware, num_workers=num_workers)
         return replace(self, algorithm=algorithm, hardware=hardware, has_default_workers=False)
+
+    def without_rate_trials(self) -> Setup:
+        """Return the setup of a run that keeps a stored learning rate, which no search has found."""
+        source = "problem" if self.rate_source == "search" else self.rate_source
+        return replace(self, rate_source=source, needs_rate_trials=False)
 
     def large(self) -> Setup:
         """Return the setup of the large model's prediction, which gives a run with `timed_as` its times."""

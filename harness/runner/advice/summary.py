@@ -6,7 +6,6 @@ from harness.records import accuracy
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
-from harness.runner.advice.fixed_rate import warn_about_fixed_rate
 from harness.runner.advice.loading import advise_on_loading
 from harness.runner.advice.shard_sizes import warn_about_efficiency
 from harness.runner.advice.slowdown import explain_slowdown
@@ -26,6 +25,8 @@ from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
 def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: References | None) -> None:
     """Add to a run's summary how accurate a simulation is, why the run was slow, and which commands to try next."""
     summary = outcome.summary
+    if setup.algorithm.compared_with == "sgd" and "train/loss" in summary:
+        summary["run/rate_source"] = setup.rate_source
     is_timed_as_itself = setup.timed_as is None  # `timed_as` would charge the step times of a larger model
     if info.kind == "simulated" and "perf/time_per_epoch_s" in summary and is_timed_as_itself:
         algorithm, hardware, problem, *_ = info.tags
@@ -61,4 +62,4 @@ def advise_on_speedup_(summary: Summary, setup: Setup, info: RunInfo, references
     if is_measured and baseline and has_cheaper_step(info.config, baseline.summary):
         summary[CHEAPER_STEP] = True  # a worker may be faster per sample than the baseline, which inflates the speedup
     summary.update(explain_slowdown(setup, summary, references))
-    store_caveats_(summary, [warn_about_efficiency(setup, summary) or warn_about_fixed_rate(setup, summary)])
+    store_caveats_(summary, [warn_about_efficiency(setup, summary)])

@@ -51,7 +51,7 @@ from harness.terminal.progress import Progress
 
 ROUNDING = 1e-6  # the relative change of a float32 loss that a different thread count may cause
 ASK = "baseline=full trains it to the end"  # the hint in a note on a shortened or missing baseline
-DIVERGED = "SGD diverged: lower problem.minibatch_learning_rate, or set algorithm/optimizer, which it then takes too"
+DIVERGED = "SGD diverged: lower problem.minibatch_learning_rate"
 
 
 def find_references(

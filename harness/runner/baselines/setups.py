@@ -31,10 +31,14 @@ def make_baseline(setup: Setup) -> Setup:
     A default budget grows with the workers of the run, so the baseline gets the default budget for its own batch size.
     """
     baseline = _make_sgd_setup(setup, setup.baseline_settings)
-    if setup.budget_recipe is None:
-        return baseline
-    batch_size = baseline.algorithm.count_batch_samples(setup.problem)
-    epochs = min(baseline.epochs, count_recipe_epochs(setup.budget_recipe, batch_size, setup.undivided_minibatch_size))
+    epochs = baseline.epochs
+    if setup.budget_recipe is not None:
+        batch_size = baseline.algorithm.count_batch_samples(setup.problem)
+        epochs = min(epochs, count_recipe_epochs(setup.budget_recipe, batch_size, setup.undivided_minibatch_size))
+    if found := setup.found_rates:
+        baseline = replace(baseline, algorithm=replace(baseline.algorithm, learning_rate=found.baseline_rate))
+        if found.baseline_epochs and not setup.settings.budget.may_end_early:
+            epochs = found.baseline_epochs
     budget = replace(baseline.settings.budget, epochs=epochs)
     return replace(baseline, settings=replace(baseline.settings, budget=budget))
 

@@ -8,7 +8,9 @@ budgets differ, or if their code writes files.
 """
 
 import json
+from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +24,7 @@ from harness.records.record import Record
 from harness.runner.baselines.setups import make_matching_baseline
 from harness.runner.baselines.size import why_no_room
 from harness.runner.baselines.training import measure_baseline
-from harness.runner.baselines.trials import use_whole_budget, why_not_tunable
+from harness.runner.baselines.trials import compute_step_epochs, use_whole_budget, why_not_tunable
 from harness.runner.baselines.tuned import make_baseline_with, make_origin, run_baseline_search
 from harness.runner.identity import identify_problem
 from harness.runner.setup import Setup
@@ -48,7 +50,8 @@ def take_target(setup: Setup, progress: Progress, resumes: bool = False) -> Setu
             return set_target(setup, Learning(**stored["learning"]))
     if setup.settings.baseline != "tuned" or why_not_tunable(setup) or why_no_room(make_matching_baseline(setup)):
         return setup
-    return set_target(setup, _find_shared_learning(setup, progress))
+    learning = find_shared_learning(setup, partial(_find_learning, setup, progress))
+    return setup if learning is None else set_target(setup, learning)
 
 
 def set_target(setup: Setup, learning: Learning) -> Setup:
@@ -65,7 +68,8 @@ def list_target_notes(setup: Setup) -> list[str]:
     if setup.taken_from is None:
         return []
     reason = setup.taken_from.explain(setup.settings.target)
-    return [f"no target was set, so baseline=tuned takes one: {reason}"]
+    taker = "baseline=tuned" if setup.settings.baseline == "tuned" else "the run"
+    return [f"no target was set, so {taker} takes one: {reason}"]
 
 
 def count_budget_epochs(setup: Setup) -> float:
@@ -73,20 +77,28 @@ def count_budget_epochs(setup: Setup) -> float:
     return setup.epochs if setup.settings.budget.limits_samples else USUAL_EPOCHS
 
 
-def _find_shared_learning(setup: Setup, progress: Progress) -> Learning:
-    """Return the sequential run from which the jobs of a sweep take their target, or that of a single run."""
+def find_shared_learning(
+    setup: Setup, search: Callable[[], Learning | None], seeded_problem: str = ""
+) -> Learning | None:
+    """Return the sequential run from which the jobs of a sweep take their target. Only the first job calls `search`.
+
+    Args:
+        seeded_problem: the problem's settings as they are written, if its data follow the run's seed.
+    """
     sweep = setup.invocation.sweep
     if not sweep:
-        return _find_learning(setup, progress)
+        return search()
     target = setup.settings.target
-    problem_id = identify_problem(replace(setup, settings=replace(setup.settings, seed=0)))  # all seeds share it
+    problem_id = seeded_problem or identify_problem(replace(setup, settings=replace(setup.settings, seed=0)))
     name = f"target-{key({'target': [problem_id, target.metric, target.rises]})}.json"
     file = Path(sweep.directory, name)
     with claim(str(file)):  # a lock, since another job may be searching now
         if file.exists():
             return _read_learning(file)
-        learning = _find_learning(setup, progress)
-        Record(file.parent).attach(name, lambda aside: aside.write_text(to_json(vars(learning)), encoding="utf-8"))
+        learning = search()
+        if learning is not None:
+            text = to_json(vars(learning))
+            Record(file.parent).attach(name, lambda aside: aside.write_text(text, encoding="utf-8"))
         return learning
 
 
@@ -114,7 +126,8 @@ def _find_learning(setup: Setup, progress: Progress) -> Learning:
         for record in map(index.find, keys):
             if record is not None and not origin.dependencies.changed(record):
                 return Learning(**record.manifest()["learning"])
-        search = find_best_learning("", target, make_matching_baseline(setup).algorithm.learning_rate, epochs)
+        baseline = make_matching_baseline(setup)
+        search = find_best_learning("", target, baseline.algorithm.learning_rate, epochs, compute_step_epochs(baseline))
         learning = run_baseline_search(search, setup, progress, "taking a target from sequential training")
         if setup.tracking.writes_files:
             best = use_whole_budget(make_baseline_with(setup, ((RATE, learning.rate),)), SEEDS[0], epochs)

@@ -1,6 +1,7 @@
 """Runs and scores the trials of a tuning. Both `baseline=tuned` and `twinclock tune` use them."""
 
 import math
+from collections.abc import Callable
 from dataclasses import replace
 
 from rich.console import Console
@@ -21,6 +22,9 @@ from harness.tuning.trials import Result
 
 MOST_EPOCHS = 200.0  # the length of the longest trial, unless the user has set a budget
 TRIAL_OBSERVATIONS = 2  # the rows in a trial's history
+# A short trial without a target has fewer evaluations, which would otherwise outlast its steps. Their number is even.
+STEPS_PER_OBSERVATION = 8
+FEWEST_OBSERVATIONS = 4
 
 
 def why_not_tunable(setup: Setup) -> str:
@@ -59,7 +63,9 @@ def stop_at_target(setup: Setup, seed: int, stop_epochs: float, observations: in
 
 def use_whole_budget(setup: Setup, seed: int, epochs: float) -> Setup:
     """Return a setup that trains for some epochs without an early end, as the trials that find a target do."""
-    return replace(setup, settings=replace(setup.settings, budget=Budget(epochs, USUAL_OBSERVATIONS), seed=seed))
+    steps = round(epochs / compute_step_epochs(setup))
+    observations = min(USUAL_OBSERVATIONS, max(FEWEST_OBSERVATIONS, 2 * (steps // (2 * STEPS_PER_OBSERVATION))))
+    return replace(setup, settings=replace(setup.settings, budget=Budget(epochs, observations), seed=seed))
 
 
 def compute_step_epochs(setup: Setup) -> float:
@@ -67,13 +73,14 @@ def compute_step_epochs(setup: Setup) -> float:
     return setup.stride / setup.problem.num_samples
 
 
-def try_setup(setup: Setup, seed: int, stop_epochs: float) -> Result:
-    """Run one trial, without a record."""
+def try_setup(setup: Setup, seed: int, stop_epochs: float, watch: Callable[[int], None] | None = None) -> Result:
+    """Run one trial, without a record. `watch` receives its progress; see `execute_run`."""
     if setup.settings.target.level is None:
         setup = use_whole_budget(setup, seed, stop_epochs)
     else:
         setup = stop_at_target(setup, seed, stop_epochs, TRIAL_OBSERVATIONS)
-    return score_trial(setup, execute_setup(setup, describe_run(setup, {}, None), "", Progress(Console(quiet=True))))
+    quiet = Progress(Console(quiet=True))
+    return score_trial(setup, execute_setup(setup, describe_run(setup, {}, None), "", quiet, watch=watch))
 
 
 def score_trial(setup: Setup, outcome: Outcome) -> Result:

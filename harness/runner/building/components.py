@@ -70,7 +70,13 @@ def rebuild_components(config: DictConfig, earlier: Setup, problem: Problem | No
     setup = replace(
         setup, suited=earlier.suited, inherited=earlier.inherited, has_default_workers=earlier.has_default_workers
     )
+    setup = replace(setup, rate_source=earlier.rate_source, needs_rate_trials=earlier.needs_rate_trials)
     return replace(setup, baseline_settings=earlier.baseline_settings, budget_recipe=earlier.budget_recipe)
+
+
+def build_tracking(config: DictConfig) -> Tracking:
+    """Build only the tracking, whose settings may refer to values that have changed."""
+    return _build_component(config, "tracking", Tracking)
 
 
 def _mark_typed_project_(defaults: Defaults) -> None:

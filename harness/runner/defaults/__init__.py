@@ -22,6 +22,7 @@ from harness.runner.defaults import (
     optimizer,
     options,
     rate,
+    rate_source,
     sibling,
     workers,
 )
@@ -51,7 +52,9 @@ RULES: tuple[Rule, ...] = (
     batch.limit_global_batch_,
     merges.choose_merge_interval_,
     optimizer.choose_optimizer_,
+    rate_source.name_rate_source_,
     rate.choose_rate_,
+    rate_source.hide_first_guess_,
     epochs.choose_epochs_,
     first_run.end_at_target_,
     sibling.take_siblings_training_,

@@ -1,7 +1,7 @@
 """Gives a run's baseline the problem's sequential training, wherever the user has left the algorithm's defaults.
 
-So the baseline depends neither on the algorithm nor on the number of workers. If the user has chosen the learning rate,
-the baseline keeps the run's optimizer and batch, which that rate suits. An optimizer and its schedule stay together.
+So the baseline does not depend on the number of workers. It always has the run's optimizer and schedule, whose gain
+would otherwise count as a speedup. If the user has chosen the learning rate, it keeps the batch that this rate suits.
 """
 
 from dataclasses import replace
@@ -29,15 +29,9 @@ def _choose_settings(defaults: Defaults, setup: Setup) -> dict[str, Any]:
     if not _is_default(defaults, RATE, BATCH_RATE):
         return {}
     settings: dict[str, Any] = {}
-    if defaults.has_usual("optimizer") and defaults.has_usual("schedule"):  # the user has left both as conf/ has them
-        settings = {"optimizer": PlainSGD(weight_decay=0.0), "schedule": CONSTANT}
-        for name in ("max_grad_norm", "autocast"):
-            if defaults.has_usual(name):
-                settings[name] = None  # turn off what only the algorithm's file has turned on
-
     algorithm = setup.with_workers(1).algorithm
     problem = setup.problem
-    optimizer = settings.get("optimizer") or algorithm.known_settings.optimizer
+    optimizer = algorithm.known_settings.optimizer
     is_sgd = optimizer is None or type(optimizer) is PlainSGD
     batch_size = algorithm.count_batch_samples(problem)
     # Replace a default batch by the problem's minibatch. Single samples stay for a native kernel or another optimizer.

@@ -17,7 +17,7 @@ from harness.runner.checks.hardware import check_devices_exist
 from harness.runner.checks.sizes import check_ranks
 from harness.runner.checks.workers import fit_workers_to_layers
 from harness.runner.defaults.keys import BATCH, PROBLEMS_BATCH, rebuild_group, replace_setting_
-from harness.runner.defaults.recipe import find_batch_recipe, get_recipe
+from harness.runner.defaults.recipe import find_batch_recipe, get_recipe, has_native_kernel
 from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
 from harness.settings.defaults import ABSENT, Defaults, written
@@ -49,7 +49,7 @@ def choose_minibatch_(defaults: Defaults, setup: Setup) -> Setup:
     """Give minibatches to an algorithm whose file asks for single samples, if it has no native kernel for them."""
     algorithm = setup.algorithm
     has_single_samples = algorithm.takes == "rows" and algorithm.batch_size == 1 and defaults.has(BATCH)
-    if not has_single_samples or find_batch_recipe(defaults, setup) is None:
+    if not has_single_samples or has_native_kernel(defaults, setup):
         return setup
     reason = "single samples have no native kernel here"
     return replace_setting_(defaults, setup, BATCH, setup.problem.minibatch_size, reason)

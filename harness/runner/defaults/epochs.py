@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from harness.problems.recipe import Recipe
 from harness.runner.defaults.batch import averages_every_step, count_averaged_batch, count_global_batch
-from harness.runner.defaults.keys import EPOCHS
+from harness.runner.defaults.keys import EPOCHS, is_referred_to
 from harness.runner.defaults.recipe import find_any_recipe, find_batch_recipe
 from harness.runner.setup import Setup
 from harness.settings.defaults import Defaults
@@ -15,7 +15,11 @@ def choose_epochs_(defaults: Defaults, setup: Setup) -> Setup:
     """Replace the default of `budget.epochs`, unless the budget has another limit."""
     recipe = find_any_recipe(setup)
     budget = setup.settings.budget
-    if recipe is None or not (budget.epochs and defaults.has(EPOCHS)):
+    if not (budget.epochs and defaults.has(EPOCHS)):
+        return setup
+    if setup.rate_source == "search" and not is_referred_to(defaults, EPOCHS):
+        defaults.notes[EPOCHS] = ""  # this marks a default, which the search may lengthen
+    if recipe is None:
         return setup
     usual_batch = recipe.batch_size or setup.problem.minibatch_size  # the batch for which `recipe.epochs` holds
     global_batch = count_global_batch(setup) if find_batch_recipe(defaults, setup) else usual_batch

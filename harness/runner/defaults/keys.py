@@ -1,5 +1,6 @@
 """The settings that several rules read, and the function by which a rule replaces a setting."""
 
+import re
 from dataclasses import replace
 from typing import Any
 
@@ -17,6 +18,13 @@ SGD_RATE = "problem.minibatch_learning_rate"
 SAMPLE_RATE = "${problem.learning_rate}"
 BATCH_RATE = "${problem.minibatch_learning_rate}"
 PROBLEMS_BATCH = "${problem.minibatch_size}"
+
+
+def is_referred_to(defaults: Defaults, key: str) -> bool:
+    """Return whether a setting of the algorithm or the problem is computed from the setting `key`."""
+    group, _, name = key.partition(".")
+    reference = re.compile(rf"\$\{{({group}\.|\.+){name}\}}")  # ${algorithm.learning_rate}, or ${..learning_rate}
+    return any(reference.search(str(defaults.config[part])) for part in ("algorithm", "problem"))
 
 
 def replace_setting_(defaults: Defaults, setup: Setup, key: str, value: Any, reason: str) -> Setup:

@@ -1,9 +1,8 @@
-"""Chooses the learning rate.
+"""Chooses the learning rate, or the first guess from which `harness/runner/rates/` searches it.
 
     1. The rate starts as the problem's own, for single samples or for minibatches.
-    2. A recipe scales it to the global batch, if the run has the recipe's optimizer or plain SGD.
-    3. On data that the problem's rates were not measured on, plain SGD gets a rate that is stable there.
-    4. Workers that each update one model with stale gradients share the rate.
+    2. A recipe scales it to the global batch, and divides it among stale updates.
+    3. On data that a recipe of a native kernel was not measured on, plain SGD gets a rate that is stable there.
 
 An optimizer for which the problem has no recipe gets the rate of `training_hints.learning_rates`, or else one that is
 usual for it. A hint that the user has written goes before the recipe and the problem's rates. Our own hints give way to
@@ -56,12 +55,17 @@ def choose_rate_(defaults: Defaults, setup: Setup, doubts_rate: Doubt = is_unmea
 
     is_problems_rate = written(defaults.config, RATE) == BATCH_RATE
     if is_problems_rate and (has_recipes_optimizer or type(optimizer) is PlainSGD):
-        return _scale_rate_(defaults, setup, recipe, has_recipes_optimizer, doubts_rate)
+        return _scale_rate_(defaults, setup, recipe, has_recipes_optimizer, doubts_rate) if recipe else setup
     if (is_problems_rate or defaults.has(RATE)) and not defaults.is_chosen(SGD_RATE):
         rate = _find_optimizers_rate(defaults, setup, optimizer)
         if rate is not None:
             return replace_setting_(defaults, setup, RATE, rate, "that suits the optimizer")
     return setup
+
+
+def has_users_hint(defaults: Defaults, setup: Setup) -> bool:
+    """Return whether the user's `training_hints` give the run its rate."""
+    return bool(_find_users_hint(defaults, setup)) and _gives_way_to_hint(defaults)
 
 
 def find_sequential_rate(defaults: Defaults, setup: Setup, batch_size: int) -> float:
@@ -74,7 +78,7 @@ def find_sequential_rate(defaults: Defaults, setup: Setup, batch_size: int) -> f
         exponent = recipe.exponent if type(build_recipe_optimizer(setup)) is PlainSGD else 1.0
         rate *= recipe.compare_steps(batch_size, setup.undivided_minibatch_size) ** exponent
     is_kernel_baseline = setup.hardware.runs_kernels and problem.kernel is not None  # it has the rate of samples
-    if not is_kernel_baseline and is_unmeasured(setup):
+    if not is_kernel_baseline and setup.rate_source != "search" and is_unmeasured(setup):
         rate = find_stable_rate(defaults, setup, rate, batch_size)
     return _round_rate(rate, problem.minibatch_learning_rate)
 
@@ -110,13 +114,13 @@ def _gives_way_to_hint(defaults: Defaults) -> bool:
 
 def _needs_batch_rate(defaults: Defaults, setup: Setup, recipe: Recipe | None) -> bool:
     """Return whether the algorithm's file asks for the rate of per-sample SGD, and the run takes other steps."""
-    if recipe is None and _keeps_sample_rate(defaults):
+    if recipe is None and keeps_sample_rate(defaults):
         return False
     is_per_sample_sgd = setup.algorithm.batch_size == 1 and (recipe is None or recipe.optimizer == "sgd")
     return setup.algorithm.takes == "rows" and not is_per_sample_sgd and written(defaults.config, RATE) == SAMPLE_RATE
 
 
-def _keeps_sample_rate(defaults: Defaults) -> bool:
+def keeps_sample_rate(defaults: Defaults) -> bool:
     """Return whether a run without a recipe trains at `problem.learning_rate`, whatever its batch size is.
 
     It does if that is the only rate that the user has typed.
@@ -146,37 +150,32 @@ def _is_built_in(defaults: Defaults, setup: Setup) -> bool:
 
 
 def _scale_rate_(
-    defaults: Defaults, setup: Setup, recipe: Recipe | None, has_recipes_optimizer: bool, doubts_rate: Doubt
+    defaults: Defaults, setup: Setup, recipe: Recipe, has_recipes_optimizer: bool, doubts_rate: Doubt
 ) -> Setup:
     """Scale the problem's rate to the batch, limit it by trials, and divide it among stale updates."""
     algorithm = setup.algorithm
     problem = setup.problem
-    rate = recipe.learning_rate if recipe and has_recipes_optimizer else problem.minibatch_learning_rate
-    exponent = recipe.exponent if recipe and has_recipes_optimizer else 1.0
+    rate = recipe.learning_rate if has_recipes_optimizer else problem.minibatch_learning_rate
+    exponent = recipe.exponent if has_recipes_optimizer else 1.0
     is_sgd = type(algorithm.known_settings.optimizer or PlainSGD(0.0)) is PlainSGD
-    needs_trial = is_sgd and doubts_rate(setup, algorithm)
-    if not needs_trial and recipe is None:
-        return setup
+    needs_trial = is_sgd and setup.rate_source != "search" and doubts_rate(setup, algorithm)
     if not needs_trial and exponent == 0:  # this spares the dry run that counts the global batch of a split model
         return replace_setting_(defaults, setup, RATE, rate, "the problem's recipe gives it")
 
-    # These are steps 2 to 4 of the list at the top of this file.
     global_batch = algorithm.batch_size if algorithm.known_settings.linear_scaling else count_global_batch(setup)
     batch = count_averaged_batch(setup, global_batch)
-    updates = _count_stale_updates(setup)
+    updates = count_stale_updates(setup)
     reason = f"the problem's recipe gives it for a global batch of {global_batch}"
     if batch < global_batch:
         reason += f", of which neighbours average about {batch}"
-    if recipe and has_recipes_optimizer:
+    if has_recipes_optimizer:
         rate = recipe.find_rate(batch, problem.minibatch_size)
         highest = _find_highest_rate(setup, recipe, updates)
         if highest < rate:
             rate = highest
             reason = "the problem's recipe limits the rate of local steps"
-    elif recipe:
-        rate *= recipe.compare_steps(batch, problem.minibatch_size)
     else:
-        rate *= updates  # without a recipe, each update has the problem's rate if their sum is stable
+        rate *= recipe.compare_steps(batch, problem.minibatch_size)
     if needs_trial:
         stable = find_stable_rate(defaults, setup, rate, batch, algorithm)
         if stable < rate:
@@ -184,7 +183,7 @@ def _scale_rate_(
         setup = replace(setup, stable_fraction=stable / rate)
         rate = stable
     if updates > 1:
-        rate = recipe.divide_rate(rate, updates) if recipe and has_recipes_optimizer else rate / updates
+        rate = recipe.divide_rate(rate, updates) if has_recipes_optimizer else rate / updates
         reason += f", in {updates} stale updates"
     return replace_setting_(defaults, setup, RATE, _round_rate(rate, algorithm.learning_rate), reason)
 
@@ -198,7 +197,8 @@ def _find_highest_rate(setup: Setup, recipe: Recipe, updates: int) -> float:
     return max(recipe.highest_local_rate, recipe.find_rate(batch_size, setup.problem.minibatch_size))
 
 
-def _count_stale_updates(setup: Setup) -> int:
+def count_stale_updates(setup: Setup) -> int:
+    """Return how many updates of the run's model are computed at a time and then added up; 1 if they are averaged."""
     with suppress(UserError):  # the checks report a layout that fails
         return setup.algorithm.count_stale_updates(1 if setup.algorithm.takes == "own" else setup.num_workers)
     return 1

@@ -39,7 +39,7 @@ def find_any_recipe(setup: Setup) -> Recipe | None:
 def find_batch_recipe(defaults: Defaults, setup: Setup) -> Recipe | None:
     """Return the recipe that gives a run its batch, optimizer and rate; None if it trains with a native kernel."""
     recipe = find_any_recipe(setup)
-    return None if recipe is None or _has_native_kernel(defaults, setup) else recipe
+    return None if recipe is None or has_native_kernel(defaults, setup) else recipe
 
 
 def read_recipe_optimizer(setup: Setup) -> DictConfig:
@@ -72,7 +72,7 @@ def is_same_kind(optimizer: Optimizer, other: Optimizer) -> bool:
     return type(optimizer) is type(other)
 
 
-def _has_native_kernel(defaults: Defaults, setup: Setup) -> bool:
+def has_native_kernel(defaults: Defaults, setup: Setup) -> bool:
     """Return whether the algorithm has a native kernel here. Settings such as weight decay may yet rule it out."""
     algorithm = setup.algorithm
     if algorithm.batch_size != 1 or (setup.hardware.has_gpus and not setup.hardware.runs_kernels):

@@ -17,7 +17,8 @@ from harness.records.canonical import find_class_name
 from harness.records.changed_files import FileChanges
 from harness.records.class_defaults import TAGGED
 from harness.records.record import Record
-from harness.runner.defaults.keys import rebuild_group
+from harness.runner.defaults.keys import EPOCHS, RATE, rebuild_group
+from harness.runner.rates.found import SEARCHED
 from harness.runner.setup import Setup
 from harness.runner.stored_values import restore_values_
 from harness.settings.build import instantiate
@@ -46,7 +47,7 @@ class Sibling:
         manifest = Record(Path(passed.folder)).manifest()
         options = dict(zip(TAGGED, manifest["tags"], strict=False))
         other_options = [group for group in TAGGED if setup.choices[group] != options[group]]
-        return cls(manifest, [*passed.differing, *other_options])
+        return cls(manifest, [*passed.differing, *other_options, *_list_searched(manifest)])
 
     def is_exempt(self, defaults: Defaults, key: str) -> bool:
         """Return whether the job keeps its own value of a setting."""
@@ -62,6 +63,7 @@ def list_outdated(config: DictConfig, setup: Setup, folder: Path, ignored: Seque
         config: the run's configuration as it is composed today, with its `setup`. It gets the stored values.
     """
     manifest = Record(folder).manifest()
+    ignored = [*ignored, *_list_searched(manifest)]
     defaults = Defaults(config, setup.invocation)
     restored = restore_values_(config, setup, manifest, lambda key: defaults.is_typed(key) or overlaps(key, ignored))
     keys = [change.key for change in restored]
@@ -71,6 +73,11 @@ def list_outdated(config: DictConfig, setup: Setup, folder: Path, ignored: Seque
     keys += [key for key in adapted_by_one if not overlaps(key, ignored)]
     files = FileChanges(Path(setup.settings.runs_dir))
     return [] if keys and any(file.is_edited for file in files.find(folder, manifest)) else keys
+
+
+def _list_searched(manifest: dict[str, Any]) -> list[str]:
+    """Return the settings that a run has got from trials. They hold only for its row, whose sweep keeps them."""
+    return [RATE, EPOCHS] if SEARCHED in manifest else []
 
 
 def format_sibling(folder: Path, differing: Iterable[str]) -> str:
@@ -118,7 +125,9 @@ def take_siblings_training_(defaults: Defaults, setup: Setup) -> Setup:
             defaults.notes[key] = f"{key}={value or stored}{REPLACES}the finished runs have used it"
     inherited = [change.key for change in restored if change.key not in adapted]
     setup = replace(_rebuild_groups(defaults, setup), inherited=inherited)
-    return setup if "budget.epochs" in defaults.notes else replace(setup, budget_recipe=None)
+    if not sibling.is_exempt(defaults, RATE):
+        setup = setup.without_rate_trials()
+    return setup if EPOCHS in defaults.notes else replace(setup, budget_recipe=None)
 
 
 def _rebuild_groups(defaults: Defaults, setup: Setup) -> Setup:

@@ -21,6 +21,7 @@ from harness.runner.build import rebuild_setup
 from harness.runner.checkpoint_weights import COPIES
 from harness.runner.checks import apply_checks
 from harness.runner.checks.workers import fit_workers_to_layers
+from harness.runner.rates.found import SEARCHED
 from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
 from harness.runner.stored_values import restore_values_
@@ -135,8 +136,10 @@ def _use_first_weights(setup: Setup, record: Record) -> Setup:
 
 
 def list_derived_settings(setup: Setup, manifest: Mapping[str, Any]) -> list[str]:
-    """Return the settings that a resume has derived, and that therefore may differ from the command's."""
+    """Return the settings that a resume or a search has derived, and that therefore may differ from the command's."""
     keys = ["algorithm.batch_size", "algorithm.learning_rate"] if manifest.get("was_resharded") else []
+    if SEARCHED in manifest and setup.needs_rate_trials:
+        keys += ["algorithm.learning_rate", "budget.epochs"]
     return [key for key in keys if key not in Typed(setup, manifest).keys]
 
 

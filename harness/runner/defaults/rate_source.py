@@ -1,0 +1,57 @@
+"""Decides who gives a run its learning rate: the user, the problem or a search (docs/reference/options.md)."""
+
+from dataclasses import replace
+
+from harness.problems.hints import get_hints
+from harness.runner.defaults.keys import BATCH_RATE, RATE, SAMPLE_RATE, SGD_RATE, is_referred_to
+from harness.runner.defaults.rate import count_stale_updates, has_users_hint, keeps_sample_rate
+from harness.runner.defaults.recipe import find_any_recipe, has_native_kernel
+from harness.runner.setup import Setup
+from harness.settings.defaults import Defaults, written
+
+
+def name_rate_source_(defaults: Defaults, setup: Setup) -> Setup:
+    """Return the setup with its `rate_source`, and say whether it needs trials. The rule for the rate comes next."""
+    if _has_exact_rate(defaults):
+        return replace(setup, rate_source="user")
+    is_trained_once = setup.algorithm.compared_with == "sgd"  # and is no search, ensemble or benchmark
+    may_change = is_trained_once and not is_referred_to(defaults, RATE) and not has_native_kernel(defaults, setup)
+    if _has_users_problem_rate(defaults, setup):
+        is_stale = count_stale_updates(setup) > 1 and find_any_recipe(setup) is None  # a recipe divides the rate itself
+        return replace(setup, rate_source="user", needs_rate_trials=may_change and is_stale)
+    if may_change and not _has_measured_rates(setup):
+        return replace(setup, rate_source="search", needs_rate_trials=True)
+    return replace(setup, rate_source="problem")
+
+
+def hide_first_guess_(defaults: Defaults, setup: Setup) -> Setup:
+    """Mark a rate that will be searched as a replaced default, without a note that names the first guess."""
+    if setup.rate_source == "search":
+        defaults.notes[RATE] = ""
+    return setup
+
+
+def _has_exact_rate(defaults: Defaults) -> bool:
+    """Return whether the user has set the algorithm's rate to anything but one of the problem's."""
+    is_problems_rate = written(defaults.config, RATE) in (BATCH_RATE, SAMPLE_RATE)
+    is_hinted = RATE in defaults.notes  # by our own hints, since those of the user leave no note
+    return not (is_problems_rate or is_hinted or defaults.is_unwritten(RATE))
+
+
+def _has_users_problem_rate(defaults: Defaults, setup: Setup) -> bool:
+    """Return whether the user has given the problem the rate that the run starts from."""
+    if has_users_hint(defaults, setup):
+        return True
+    if written(defaults.config, RATE) == SAMPLE_RATE:
+        takes_single_samples = setup.algorithm.batch_size == 1 or setup.algorithm.takes != "rows"
+        if takes_single_samples or keeps_sample_rate(defaults):
+            return not defaults.has("problem.learning_rate")
+    return not defaults.has(SGD_RATE)
+
+
+def _has_measured_rates(setup: Setup) -> bool:
+    """Return whether the problem has a recipe or a scaling for its data. A few steps adapt those of a native kernel."""
+    problem = setup.problem
+    if find_any_recipe(setup) is None:
+        return False
+    return problem.kernel is not None or not get_hints(problem).has_other_data(problem)

@@ -1,0 +1,196 @@
+"""Finds the learning rates of a run and its baseline by trials.
+
+    1. Without a target, one is taken from sequential training, as in a tuning.
+    2. The baseline's rates race to the target.
+    3. The run's rates race from the baseline's winner, and a default budget grows until the winner arrives within it.
+
+A large or slow model gets no target and no race. A few short trials choose each of its rates by their loss.
+"""
+
+import math
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+
+from harness.budget import USUAL_OBSERVATIONS, Budget
+from harness.errors import UserError
+from harness.runner.baselines import size
+from harness.runner.baselines.setups import make_baseline
+from harness.runner.baselines.taken_target import count_budget_epochs
+from harness.runner.baselines.trials import MOST_EPOCHS, compute_step_epochs
+from harness.runner.baselines.tuned import ROOM
+from harness.runner.checks.budget import why_length_matters
+from harness.runner.defaults.keys import EPOCHS
+from harness.runner.defaults.rate import count_stale_updates
+from harness.runner.rates.found import FoundRates
+from harness.runner.rates.kept import search_once
+from harness.runner.rates.trials import NoTrials, Trials
+from harness.runner.setup import Setup
+from harness.target import Target
+from harness.terminal.progress import Progress
+from harness.tuning.learning_rate import COARSE, RateSearch, point_of
+from harness.tuning.level import ROUGH_STEPS, Learning, climb_rates, find_best_learning, find_rough_learning
+from harness.tuning.stale_rate import lower_unstable_rate
+
+RESERVE = 2.5  # a default budget is at least this multiple of the winner's epochs, since the run has another seed
+BASELINE_ROOM = 4.0  # the baseline's trials take at most this multiple of a default budget
+LONGER_SCHEDULES = 3  # the most times that a default budget is doubled, if the schedule follows it
+BRIEF_TRIALS = 4  # the most trials for each rate of a large or slow model
+BRIEF_FRAC = 0.25  # each of them takes at most this fraction of the budget
+STALE_STEPS = 16  # a short trial has at least this many steps of each asynchronous worker
+
+
+@dataclass(frozen=True)
+class RaceWinner:
+    """The best learning rate of one setup.
+
+    Args:
+        budget_epochs: a budget in which that rate reaches the target; 0 if none is known.
+        target_epochs: the epochs that its trial took to the target; 0 if it has not reached one.
+    """
+
+    rate: float
+    budget_epochs: float = 0.0
+    target_epochs: float = 0.0
+    is_brief: bool = False
+
+
+@dataclass(frozen=True)
+class _Taken:
+    """The fields of a `Learning`; None if no target can be taken."""
+
+    learning: dict[str, float] | None
+
+
+class RunSearch:
+    """The searches of one checked run."""
+
+    def __init__(self, setup: Setup, progress: Progress) -> None:
+        self._setup = setup
+        self._progress = progress
+        baseline = make_baseline(setup)
+        self._baseline_epochs = min(baseline.epochs, count_budget_epochs(setup))
+        self._baseline = _set_epochs(baseline, self._baseline_epochs)
+        self._baseline_trials = Trials(self._baseline, self._baseline_epochs, progress)
+        self._has_default_budget = EPOCHS in setup.suited or not setup.settings.budget.limits_samples
+
+    def find_learning(self) -> Learning | None:
+        """Return the sequential run that gives the target; None for a large or slow model, or if nothing is learnt."""
+
+        def search() -> _Taken:
+            begin = partial(find_best_learning, "", *self._list_learning_arguments(self._setup.settings.target))
+            with suppress(NoTrials, UserError):
+                return _Taken(vars(self._baseline_trials.run(begin, "taking a target from sequential training")))
+            return _Taken(None)
+
+        fields = search_once("target", self._baseline, _Taken, search).learning
+        return None if fields is None else Learning(**fields)
+
+    def find_rates(self, target: Target) -> FoundRates:
+        """Return the rates with which the baseline and the run reach a target in the fewest samples."""
+        baseline = _set_target(self._baseline, target)
+        of_baseline = search_once(self._name("baseline"), baseline, RaceWinner, partial(self._search_baseline, target))
+        run = _set_target(_set_epochs(self._setup, count_budget_epochs(self._setup)), target)
+        of_run = of_baseline
+        if run.algorithm != baseline.algorithm:
+            of_run = search_once(self._name("run"), run, RaceWinner, partial(self._search_run, run, of_baseline))
+        found = FoundRates(of_run.rate, of_baseline.rate, is_brief=of_run.is_brief)
+        if EPOCHS not in self._setup.suited:
+            return found
+        baseline_epochs = max(self._baseline_epochs, of_baseline.budget_epochs)
+        return replace(found, epochs=max(run.epochs, of_run.budget_epochs), baseline_epochs=baseline_epochs)
+
+    def lower_rate(self) -> FoundRates:
+        """Return the user's rate for the baseline. The run's is lower if stale updates make that rate unstable."""
+        rate = self._setup.algorithm.learning_rate
+        run = _set_target(_set_epochs(self._setup, count_budget_epochs(self._setup)), Target(None))
+
+        def search() -> RaceWinner:
+            epochs = min(run.epochs, 2 * _count_short_steps(run) * compute_step_epochs(run))
+            lowering = lower_unstable_rate("", rate, epochs, count_stale_updates(run))
+            with suppress(NoTrials):
+                return RaceWinner(Trials(run, epochs, self._progress).run_briefly(lowering, "trying stale updates"))
+            return RaceWinner(rate)
+
+        return FoundRates(search_once("stale", run, RaceWinner, search).rate, baseline_rate=rate)
+
+    def _name(self, search: str) -> str:
+        return f"{search} with a default budget" if self._has_default_budget else search
+
+    def _list_learning_arguments(self, target: Target) -> tuple[Target, float, float, float]:
+        baseline = self._baseline
+        return target, baseline.algorithm.learning_rate, self._baseline_epochs, compute_step_epochs(baseline)
+
+    def _search_baseline(self, target: Target) -> RaceWinner:
+        """Race from the best coarse rate, so that the winner is the same for a taken target and a typed one."""
+        trials = self._baseline_trials
+        label = "searching the baseline's learning rate"
+        rate = self._baseline.algorithm.learning_rate
+        if target.level is not None:
+            with suppress(NoTrials, UserError):
+                rough = trials.run(partial(find_rough_learning, "", *self._list_learning_arguments(target)), label)
+                room = BASELINE_ROOM if self._has_default_budget else 1.0
+                return _race(trials, label, target, rough.rate, self._baseline_epochs, room * self._baseline_epochs)
+        gives_only_throughput = self._setup.problem.is_large and size.may_be_shortened(self._setup)
+        if gives_only_throughput or size.why_no_room(self._baseline):
+            return RaceWinner(rate, is_brief=True)
+        return _try_briefly(trials, label, target, rate)
+
+    def _search_run(self, run: Setup, of_baseline: RaceWinner) -> RaceWinner:
+        """Race from the baseline's rate, which stale updates divide among them."""
+        target = run.settings.target
+        label = "searching the learning rate"
+        rate = of_baseline.rate / 2 ** round(math.log2(count_stale_updates(run)))
+        trials = Trials(run, self._baseline_epochs, self._progress)
+        if not of_baseline.is_brief:
+            may_grow = self._has_default_budget and of_baseline.target_epochs > 0
+            most_epochs = max(run.epochs, min(MOST_EPOCHS, ROOM * run.epochs)) if may_grow else run.epochs
+            first_epochs = 2 * run.num_workers * of_baseline.target_epochs or run.epochs  # twice the baseline's steps
+            with suppress(NoTrials):
+                winner = _race(trials, label, target, rate, first_epochs, most_epochs)
+                for _ in range(LONGER_SCHEDULES if may_grow and why_length_matters(run) else 0):
+                    if not winner.target_epochs:
+                        trials = Trials(_set_epochs(run, 2 * trials.setup.epochs), run.epochs, self._progress)
+                        winner = _race(trials, label, target, winner.rate, math.inf, math.inf)
+                return winner
+        return _try_briefly(trials, label, target, rate)
+
+
+def _race(
+    trials: Trials, label: str, target: Target, rate: float, first_epochs: float, most_epochs: float
+) -> RaceWinner:
+    """Return the winner of a race from `rate`. A schedule that follows the budget gives all trials that length."""
+    setup = trials.setup
+    follows_budget = bool(why_length_matters(setup))
+    longest = setup.epochs if follows_budget else most_epochs
+    first = longest if follows_budget else first_epochs
+    best = trials.run(lambda: RateSearch("", (), longest).race(rate, first, is_near=True), label, target.level)
+    if not best.first.reached:
+        return RaceWinner(best.rate if best.first.left < 1 else rate)
+    budget_epochs = setup.epochs if follows_budget else float(math.ceil(RESERVE * best.epochs))
+    return RaceWinner(best.rate, budget_epochs, best.epochs)
+
+
+def _try_briefly(trials: Trials, label: str, target: Target, rate: float) -> RaceWinner:
+    """Return the best rate of a few short trials; `rate` itself if none of them learns."""
+    setup = trials.setup
+    step_epochs = compute_step_epochs(setup)
+    epochs = min(_count_short_steps(setup) * step_epochs, max(BRIEF_FRAC * setup.epochs, size.FEW_STEPS * step_epochs))
+    search = climb_rates("", target, [point_of(rate)], min(epochs, setup.epochs), COARSE, BRIEF_TRIALS)
+    with suppress(NoTrials, UserError):
+        rate = trials.run_briefly(search, label).rate
+    return RaceWinner(rate, is_brief=True)
+
+
+def _count_short_steps(setup: Setup) -> int:
+    return max(ROUGH_STEPS, STALE_STEPS * count_stale_updates(setup))
+
+
+def _set_epochs(setup: Setup, epochs: float) -> Setup:
+    """Return a setup that trains for some epochs, without any other limit."""
+    budget = Budget(epochs, USUAL_OBSERVATIONS)
+    return replace(setup, settings=replace(setup.settings, budget=budget))
+
+
+def _set_target(setup: Setup, target: Target) -> Setup:
+    return replace(setup, settings=replace(setup.settings, target=target))

@@ -1,0 +1,111 @@
+"""Gives a checked run the learning rates that `defaults/rate.py` has left to trials, with its target and its budget.
+
+A resumed run has the rates of its manifest. A sweep keeps those of each row in a file `rate-*.json`, so that all seeds
+of the row have the same ones, even if they are added by a later release.
+"""
+
+import json
+from dataclasses import replace
+from pathlib import Path
+
+from omegaconf import DictConfig, OmegaConf
+
+from harness.environment.claims import claim
+from harness.errors import UserError
+from harness.records.index import key
+from harness.records.record import Record
+from harness.runner.baselines.taken_target import find_shared_learning, set_target
+from harness.runner.building.components import build_tracking
+from harness.runner.defaults.keys import EPOCHS, RATE
+from harness.runner.rates.found import SEARCHED, FoundRates
+from harness.runner.rates.kept import write_fields
+from harness.runner.rates.search import RunSearch
+from harness.runner.setup import Setup
+from harness.settings.arguments import read_setting_key
+from harness.settings.folders import shown
+from harness.terminal.progress import Progress
+from harness.tuning.level import Learning
+
+
+def settle_rates_(config: DictConfig, setup: Setup, progress: Progress, resumes: bool = False) -> Setup:
+    """Return the setup with its final learning rate and budget, and write these into its configuration.
+
+    Raises:
+        UserError: if a sweep's file of rates is damaged.
+    """
+    if resumes:
+        return _restore_rates(setup)
+    if not setup.needs_rate_trials:
+        return setup
+    found, learning = _find_for_row(config, setup, progress)
+    if learning is not None:
+        setup = set_target(setup, learning)
+    budget = setup.settings.budget
+    if found.epochs is not None:
+        budget = replace(budget, epochs=found.epochs)
+        OmegaConf.update(config, EPOCHS, found.epochs)
+    if found.rate != setup.algorithm.learning_rate:
+        OmegaConf.update(config, RATE, found.rate)
+        setup = replace(setup, suited={**setup.suited, RATE: ""})
+    algorithm = replace(setup.algorithm, learning_rate=found.rate)
+    setup = replace(setup, algorithm=algorithm, settings=replace(setup.settings, budget=budget), found_rates=found)
+    has_stale_tracking = any(f"${{{name}}}" in str(config.tracking) for name in (RATE, EPOCHS))
+    return replace(setup, tracking=build_tracking(config)) if has_stale_tracking else setup
+
+
+def list_rate_notes(setup: Setup) -> list[str]:
+    """Return the line that says which rate the trials have found; [] if the run has the rate that it was given."""
+    found = setup.found_rates
+    if found is None:
+        return []
+    rate = f"{RATE}={found.rate:g}"
+    if setup.rate_source != "search":
+        unstable = f"{rate}, since stale updates make your rate of {found.baseline_rate:g} unstable"
+        return [unstable] if found.rate != found.baseline_rate else []
+    trials = "a few short trials" if found.is_brief else "trials"
+    note = f"{trials} have found {rate}"
+    if setup.settings.baseline in ("auto", "fresh", "full"):
+        note += f", and {found.baseline_rate:g} for the baseline"
+    return [note]
+
+
+def _restore_rates(setup: Setup) -> Setup:
+    """Return a resumed run with the result of its search. Its own rate and budget are among its stored settings."""
+    stored = Record(setup.invocation.directory).manifest().get(SEARCHED)
+    return setup.without_rate_trials() if stored is None else replace(setup, found_rates=FoundRates(**stored))
+
+
+def _find_for_row(config: DictConfig, setup: Setup, progress: Progress) -> tuple[FoundRates, Learning | None]:
+    """Return the rates and the source of the target that a sweep's row has kept, or else search them."""
+    sweep = setup.invocation.sweep
+    if not sweep:
+        return _search(config, setup, progress)
+    row = sorted(word for word in setup.invocation.overrides if read_setting_key(word) != "seed")
+    file = Path(sweep.directory, f"rate-{key({'row': row})}.json")
+    with claim(str(file)):  # a lock, since another seed may be searching now
+        if file.exists():
+            return _read_row(file)
+        found, learning = _search(config, setup, progress)
+        write_fields(file, {SEARCHED: vars(found), "learning": learning and vars(learning)})
+        return found, learning
+
+
+def _read_row(file: Path) -> tuple[FoundRates, Learning | None]:
+    try:
+        content = json.loads(file.read_text(encoding="utf-8"))
+        return FoundRates(**content[SEARCHED]), content["learning"] and Learning(**content["learning"])
+    except (KeyError, OSError, TypeError, ValueError) as error:
+        fix = "restore it from a copy, or delete it, so that the sweep searches that rate again"
+        raise UserError(f"{shown(file)} cannot be read: {fix}") from error
+
+
+def _search(config: DictConfig, setup: Setup, progress: Progress) -> tuple[FoundRates, Learning | None]:
+    search = RunSearch(setup, progress)
+    if setup.rate_source != "search":
+        return search.lower_rate(), None
+    learning = None
+    if setup.settings.target.level is None:
+        seeded_problem = str(config.problem) if "${seed}" in str(config.problem) else ""
+        learning = find_shared_learning(setup, search.find_learning, seeded_problem)
+    with_target = setup if learning is None else set_target(setup, learning)
+    return search.find_rates(with_target.settings.target), learning

@@ -1,0 +1,173 @@
+"""Runs the trials of a run's searches. They count samples and not seconds, and have a seed of their own.
+
+Trials run in one fixed simulation, whatever hardware the run has. So a run gets the same rate on every machine and
+network, and no process has to start for a trial. The run's own hardware takes over if the simulation refuses the run,
+if the model is large, or if the run has a GPU and the model is slow or fails without it.
+"""
+
+import math
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import cache, cached_property
+
+from omegaconf import DictConfig, OmegaConf
+
+from harness.budget import Budget
+from harness.core.checkpoints.attempt import Checkpointing
+from harness.core.checkpoints.faults import Faults
+from harness.environment.hidden import scrubbed
+from harness.errors import UserError
+from harness.runner.baselines.size import Pace, TooLong
+from harness.runner.baselines.trials import try_setup
+from harness.runner.check import check_setup
+from harness.runner.checks.budget import why_length_matters
+from harness.runner.scaling import Measurements, Scaling
+from harness.runner.setup import Setup
+from harness.settings.build import build
+from harness.settings.folders import CONF
+from harness.settings.options import with_parts
+from harness.terminal.progress import Progress
+from harness.tuning.trials import RATE, Result, Search, Trial, driven
+
+# A simulation is an option of `hardware` with one of `hardware/compute`. Fixed costs are the quickest to simulate, but
+# a split model needs the cost of each operator. So does a shared model, whose gradients would otherwise never be stale.
+CLUSTER = ("sim_ethernet", "fixed")
+DETAILED_CLUSTER = ("sim_ethernet", "cascade_lake_core")
+SHARED_MEMORY = ("sim_cpu", "cascade_lake_core")
+RESOLUTION = 0.1  # the `target.resolution` of trials
+
+
+class NoTrials(Exception):
+    """Ends a search whose trials are too slow, or cannot run, on every machine."""
+
+
+class Trials:
+    """Runs the trials of one setup at any learning rate, and none of them twice.
+
+    Args:
+        setup: a checked run or its baseline.
+        paced_epochs: a model is slow if these epochs would take longer than a whole baseline may (`size.LONG_S`).
+    """
+
+    def __init__(self, setup: Setup, paced_epochs: float, progress: Progress) -> None:
+        self.setup = setup
+        self._paced_samples = paced_epochs * setup.problem.num_samples
+        self._progress = progress
+        self._results: dict[tuple[int, Trial, float | None], Result] = {}  # by machine, trial and target
+
+    def run[Found](self, begin: Callable[[], Search[Found]], label: str, level: float | None = None) -> Found:
+        """Return what a search finds on the first machine that is fast enough. `level` is the target of its trials.
+
+        Raises:
+            NoTrials: if the model is large or slow.
+        """
+        for number in range(0 if self.setup.problem.is_large else len(self._machines)):
+            with suppress(TooLong, NoTrials):
+                return self._drive(begin(), label, number, level, is_paced=True)
+        raise NoTrials
+
+    def run_briefly[Found](self, search: Search[Found], label: str) -> Found:
+        """Return what a search of a few short trials without a target finds on the fastest machine.
+
+        Raises:
+            NoTrials: if no machine can run them.
+        """
+        if not self._machines:
+            raise NoTrials
+        return self._drive(search, label, len(self._machines) - 1, level=None, is_paced=False)
+
+    @cached_property
+    def _machines(self) -> list[Setup]:
+        """The setup on each machine that may run trials, in the order in which they are tried."""
+        setup = _drop_events(self.setup)
+        hardware = setup.hardware
+        machines = [] if setup.problem.is_large else _check_simulation(setup)
+        uses_gpu = hardware.has_gpus if hardware.kind == "real" else getattr(hardware, "values_on", None) == "cuda"
+        if (uses_gpu or not machines) and not hardware.joins_world:  # a launcher's ranks run only one program
+            machines.append(setup)
+        return machines
+
+    def _drive[Found](
+        self, search: Search[Found], label: str, number: int, level: float | None, is_paced: bool
+    ) -> Found:
+        """Run a search on the machine with a number. It ends if its first trials fail, and another machine is left."""
+        machine = self._machines[number]
+        target = replace(machine.settings.target, loss=None, value=level, resolution=RESOLUTION)
+        machine = replace(machine, settings=replace(machine.settings, target=target))
+        results: list[Result] = []
+        with self._progress.phase(label, None, of="trials", rate="") as update:
+
+            def run_all(trials: Sequence[Trial]) -> list[Result]:
+                for trial in trials:
+                    key = number, trial, level
+                    if key not in self._results:
+                        pace = Pace(self._paced_samples) if is_paced else None
+                        self._results[key] = _run_trial(machine, trial, pace, lambda: update(len(results)))
+                    results.append(self._results[key])
+                    update(len(results))
+                if number + 1 < len(self._machines) and all(result.is_refused for result in results):
+                    raise NoTrials
+                return results[-len(trials) :]
+
+            return driven(search, run_all)
+
+
+def _run_trial(machine: Setup, trial: Trial, pace: Pace | None, redraw: Callable[[], None]) -> Result:
+    """Run one trial. An error in the user's code counts as a refusal, and the run itself then reports it."""
+
+    def watch(samples: int) -> None:
+        redraw()
+        if pace is not None:
+            pace(samples)
+
+    setup = replace(machine, algorithm=replace(machine.algorithm, learning_rate=dict(trial.settings)[RATE]))
+    if not why_length_matters(setup):  # then only `stop_epochs` ends the trial
+        setup = replace(setup, settings=replace(setup.settings, budget=Budget(2 * trial.stop_epochs, observations=1)))
+    try:
+        return try_setup(setup, trial.seed, trial.stop_epochs, watch)
+    except Exception as error:
+        return Result(error=scrubbed(str(error)), is_refused=True)
+
+
+def _check_simulation(setup: Setup) -> list[Setup]:
+    """Return the checked setup on the quickest simulation that accepts it; [] if none does."""
+    simulations = [SHARED_MEMORY] if setup.algorithm.needs_shared_memory else [CLUSTER, DETAILED_CLUSTER, SHARED_MEMORY]
+    # The checks refuse a budget in epochs for a stream without a length, so they get the same budget in steps.
+    in_steps = Budget(None, observations=1, steps=math.ceil(setup.allowed_samples / setup.step_samples))
+    unchecked = replace(setup, settings=replace(setup.settings, budget=in_steps))
+    for simulation in simulations:
+        with suppress(UserError):
+            checked, _ = check_setup(move_to_simulation(unchecked, simulation))
+            return [replace(checked, settings=replace(checked.settings, budget=setup.settings.budget))]
+    return []
+
+
+def move_to_simulation(setup: Setup, simulation: tuple[str, str]) -> Setup:
+    """Return a setup that trains the same on a simulation, without anything that belongs to its own machine."""
+    node = _read_simulation(simulation).copy()
+    node.num_workers = setup.num_workers
+    if node.memory is not None:
+        node.memory.cores_per_socket = setup.num_workers + setup.num_servers
+    setup = _drop_events(setup)
+    loader = replace(setup.settings.loader, num_workers=0)
+    settings = replace(setup.settings, loader=loader, measured=Measurements(), evaluate_on="auto")
+    choices = {group: option for group, option in setup.choices.items() if group != "timed_as"}
+    choices["hardware"] = simulation[0]
+    setup = replace(setup, hardware=build(node, "hardware"), settings=settings, choices=choices)
+    return replace(setup, timed_as=None, scaling=Scaling(), calibration={}, has_default_workers=False)
+
+
+@cache
+def _read_simulation(simulation: tuple[str, str]) -> DictConfig:
+    option, compute = simulation
+    root = OmegaConf.create({"hardware": with_parts(CONF / "hardware" / f"{option}.yaml", "hardware")})
+    root.hardware.compute = with_parts(CONF / "hardware" / "compute" / f"{compute}.yaml", "hardware/compute")
+    return root.hardware
+
+
+def _drop_events(setup: Setup) -> Setup:
+    """Return a setup without checkpoints, faults, a replay, baselines and saved weights."""
+    settings = replace(setup.settings, checkpoint=Checkpointing(), faults=Faults(), replay=None, baseline="none")
+    settings = replace(settings, weights=replace(settings.weights, save=False), evaluate_replicas=False)
+    return replace(setup, settings=settings)
