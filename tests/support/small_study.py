@@ -11,6 +11,7 @@ defaults: [custom, _self_]
 model: {_target_: script.Net}
 dataset: {_target_: script.dataset}
 loss: {_target_: script.criterion}
+minibatch_learning_rate: 0.1
 """
 CHOICES = ["--config-dir", "study", "problem=mine", "hardware.num_workers=2", "tracking=files"]
 

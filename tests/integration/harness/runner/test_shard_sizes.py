@@ -11,7 +11,6 @@ from run_models import average_snapshots
 from torch import nn
 
 from harness.errors import UserError
-from harness.runner.advice.fixed_rate import warn_about_fixed_rate
 from harness.runner.advice.remedies import suggest_remedy
 from harness.runner.advice.shard_sizes import warn_about_efficiency
 from harness.runner.evaluation.missed_target import Advice, revise_target_advice
@@ -143,7 +142,6 @@ def test_unequal_shards_are_noted_and_blamed_instead_of_the_rate():
     run, notes = checked(*command("algorithm=gossip"))
     assert any("4 to 24 samples" in note and note.endswith(f"set {BY_SIZE}") for note in notes)
     summary = {"stat/efficiency_ratio": 0.25}
-    assert not warn_about_fixed_rate(run, summary)
     assert BY_SIZE in warn_about_efficiency(run, summary).text
     advice = revise_target_advice(Advice("try a larger algorithm.learning_rate"), run)
     assert BY_SIZE in advice and "learning_rate" not in advice

@@ -12,7 +12,6 @@ from harness.commands.sweeps.objective import read_objective
 from harness.compare.ranking.baselines import shared
 from harness.compare.reading.runs import read_runs
 from harness.records.metrics import compare_at_common_value
-from harness.runner.advice.fixed_rate import warn_about_fixed_rate
 from harness.runner.advice.remedies import merge_overrides, suggest_remedy
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.evaluation.stalling import describe_stall
@@ -131,22 +130,6 @@ def test_a_run_with_the_steps_of_a_kernel_is_probed_at_the_same_sample_counts(sa
     run = setup("algorithm=all_reduce", "algorithm.batch_size=1", "hardware=sim_ethernet", *problem).with_workers(1)
     own, baseline = (make_program(each, probes=True).probes for each in (run, make_baseline(run)))
     assert make_baseline(run).algorithm.releases_gil(run.problem) and own == baseline
-
-
-@pytest.mark.parametrize(
-    ("settings", "efficiency", "warns"),
-    [
-        ("algorithm=all_reduce", 0.26, True),
-        ("algorithm=local_sgd", 0.22, True),
-        ("algorithm=all_reduce", 0.9, False),
-        ("algorithm=all_reduce algorithm.linear_scaling=true", 0.26, False),
-        ("algorithm=parameter_server algorithm.consistency=asynchronous", 0.26, False),
-    ],
-)
-def test_an_efficiency_of_one_over_the_workers_is_blamed_on_a_fixed_rate(settings, efficiency, warns):
-    summary = {"stat/efficiency_ratio": efficiency, "speedup/tune_command": "twinclock tune"}
-    found = warn_about_fixed_rate(setup(*settings.split(), *DIGITS, "hardware.num_workers=4"), summary)
-    assert bool(found and found.fix.endswith("twinclock tune")) == warns
 
 
 @pytest.mark.parametrize("workers", [2, 8])

@@ -21,7 +21,6 @@ from harness.commands.tune.recipe_schedule import replace_schedule
 from harness.commands.tune.recipes import write_recipes
 from harness.commands.tune.study import Winner
 from harness.errors import UserError
-from harness.runner.advice.fixed_rate import warn_about_fixed_rate
 from harness.runner.advice.tune_command import format_recipe_command, summarize_tuning
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.build import build_setup
@@ -199,16 +198,13 @@ def test_many_workers_share_the_largest_global_batch_that_saves_steps(study, cap
     assert set_up(study, "problem=line_recipe", "algorithm=all_reduce", "hardware.num_workers=8").step_samples == limit
 
 
-def test_measured_settings_are_called_neither_untuned_nor_unfair(study):
+def test_measured_settings_are_not_called_untuned(study):
     write_recipes(Terminal(), [plant_contest(study)], study)
     typed = ["problem=line_recipe", "algorithm=all_reduce", "hardware.num_workers=2"]
-    halved = {"stat/efficiency_ratio": 0.5}
     run = set_up(study, *typed)
     assert "recipe has measured" in describe_tuning(summarize_tuning(run))
-    assert not warn_about_fixed_rate(run, halved)
     unmeasured = set_up(study, *typed, "algorithm/optimizer=adam")
     assert "not tuned" in describe_tuning(summarize_tuning(unmeasured))
-    assert warn_about_fixed_rate(unmeasured, halved)
 
 
 @pytest.mark.parametrize("typed", ["algorithm/schedule=cosine algorithm.schedule.final=0.5", "experiment=paper"])

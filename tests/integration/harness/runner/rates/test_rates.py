@@ -1,0 +1,210 @@
+"""A learning rate that nobody gave is searched, by the commands that users type."""
+
+import json
+import shutil
+
+import pytest
+from commands import command
+from composed import setup
+
+from harness.runner.baselines import size
+from harness.runner.baselines.setups import make_baseline
+from harness.runner.rates import trials
+from harness.runner.rates.search import BRIEF_TRIALS, RunSearch
+from harness.terminal.console import Terminal
+from harness.terminal.progress import Progress
+
+CODE = """
+import torch
+from torch import nn
+
+
+def draw(seed, *shape):
+    return torch.randn(*shape, generator=torch.Generator().manual_seed(seed))
+
+
+def dataset(seed=0):
+    inputs = draw(seed, 256, 8)
+    return torch.utils.data.TensorDataset(inputs / 4, (inputs @ draw(1, 8, 3) + draw(2, 256, 3)).argmax(1))
+
+
+def net():
+    return nn.Linear(8, 3)
+"""
+OPTION = """
+defaults: [custom, _self_]
+model: {_target_: rated.net}
+dataset: {_target_: rated.dataset, seed: 0}
+loss: {_target_: torch.nn.CrossEntropyLoss}
+"""
+CLUSTER = "hardware=sim_ethernet hardware/compute=fixed"
+SEARCHED = "trials have found algorithm.learning_rate="
+
+
+@pytest.fixture
+def study(tmp_path):
+    (tmp_path / "study/problem").mkdir(parents=True)
+    (tmp_path / "study/rated.py").write_text(CODE)
+    (tmp_path / "study/problem/mine.yaml").write_text(OPTION)
+    return tmp_path
+
+
+def train(study, settings, *flags):
+    done = command(*flags, "--config-dir=study", "problem=mine", "tracking=files", *settings.split(), cwd=study)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def read(folder):
+    return [json.loads((folder / name).read_text()) for name in ("manifest.json", "summary.json")]
+
+
+def get_rate(folder):
+    return read(folder)[0]["config"]["algorithm"]["learning_rate"]
+
+
+def list_searches(study):
+    return {file: file.stat().st_mtime_ns for file in study.glob("runs/searches/*/search.json")}
+
+
+def test_a_run_finds_its_rate_and_target_and_other_seeds_and_machines_search_nothing(study):
+    printed = train(study, f"algorithm=all_reduce {CLUSTER} hardware.num_workers=4 hydra.run.dir=first")
+    manifest, summary = read(study / "first")
+    rate = get_rate(study / "first")
+    assert printed.count(SEARCHED) == 1 and f"{SEARCHED}{rate:g}" in printed
+    assert rate >= 1  # the inputs are small, so the first guess of 0.1 is far too low
+    assert summary["target/reached"] and summary["run/rate_source"] == "search"
+    assert summary["stat/efficiency_ratio"] > 0.3 and "speedup/time_to_target" in summary
+    assert f"learning_rate={manifest['searched']['baseline_rate']:g}" in summary["speedup/baseline"]
+
+    searches = list_searches(study)
+    train(study, "algorithm=all_reduce hardware=sim_wan hardware.num_workers=4 seed=1 hydra.run.dir=second")
+    assert list_searches(study) == searches
+    assert get_rate(study / "second") == rate
+    assert read(study / "second")[1]["target/value"] == summary["target/value"]
+
+
+@pytest.mark.slow
+def test_a_twin_that_searches_by_itself_gets_the_rate_of_its_real_run(study):
+    train(study, "algorithm=parameter_server hardware=cpu hardware.num_workers=2 baseline=none hydra.run.dir=real")
+    shutil.rmtree(study / "runs")
+    target = read(study / "real")[1]["target/value"]  # as the printed command of the twin has it
+    twin = f"hardware=sim_cpu hardware.num_workers=2 baseline=none target.loss={target} hydra.run.dir=twin"
+    train(study, f"algorithm=parameter_server {twin}")
+    assert read(study / "twin")[0]["pair_id"] == read(study / "real")[0]["pair_id"]
+
+
+@pytest.mark.slow
+def test_an_edit_of_the_model_is_searched_again(study):
+    settings = f"algorithm=all_reduce {CLUSTER} hardware.num_workers=2 baseline=none"
+    train(study, f"{settings} hydra.run.dir=before")
+    (study / "study/rated.py").write_text(CODE.replace("inputs / 4", "inputs * 16"))
+    train(study, f"{settings} hydra.run.dir=after")
+    assert get_rate(study / "after") < get_rate(study / "before") / 8
+
+
+@pytest.mark.slow
+def test_a_resume_keeps_rates_and_target_without_a_search(study):
+    train(study, f"algorithm=gossip {CLUSTER} hardware.num_workers=4 checkpoint.keep=1 hydra.run.dir=run")
+    before, summary = read(study / "run")
+    shutil.rmtree(study / "runs/searches")
+    epochs = 2 * before["config"]["budget"]["epochs"]
+    done = command("resume=run", f"budget.epochs={epochs}", cwd=study)
+    assert done.returncode == 0, done.stderr
+    after, resumed = read(study / "run")
+    assert not list_searches(study) and "stays" not in done.stdout + done.stderr
+    assert after["config"]["algorithm"] == before["config"]["algorithm"] and not after.get("changes")
+    assert (resumed["target/value"], resumed["progress/epoch"]) == (summary["target/value"], epochs)
+
+
+@pytest.mark.slow
+def test_jobs_that_are_added_to_a_sweep_keep_their_rows_rate_and_the_target(study):
+    sweep = f"algorithm=all_reduce {CLUSTER} problem.dataset.seed=${{seed}} hydra.sweeper.n_jobs=1"
+    train(study, f"{sweep} hardware.num_workers=1 seed=0,1", "-m")
+    shutil.rmtree(study / "runs/searches")
+    train(study, f"{sweep} hardware.num_workers=1,8 seed=0,1,2 resume=last", "-m")
+    jobs = [read(file.parent) for file in study.glob("runs/sweeps/*/*/summary.json")]
+    rows = {(manifest["num_workers"], manifest["config"]["algorithm"]["learning_rate"]) for manifest, _ in jobs}
+    assert len(jobs) == 6 and len(rows) == 2
+    assert all("searched" in manifest for manifest, _ in jobs)
+    assert len({summary["target/value"] for _, summary in jobs}) == 1
+
+
+@pytest.mark.slow
+def test_a_default_budget_grows_for_many_workers_and_a_typed_one_stays(study):
+    many = f"algorithm=all_reduce {CLUSTER} hardware.num_workers=16 algorithm/schedule=cosine baseline=none"
+    train(study, f"{many} hydra.run.dir=default")
+    train(study, f"{many} budget.epochs=10 hydra.run.dir=typed")
+    default, typed = read(study / "default")[1], read(study / "typed")[1]
+    assert default["target/reached"] and default["progress/epoch"] > typed["progress/epoch"] == 10
+
+
+@pytest.mark.slow
+def test_a_server_lowers_an_unstable_rate_of_the_user_and_its_baseline_keeps_it(study):
+    settings = f"algorithm=parameter_server {CLUSTER} hardware.num_workers=8 problem.minibatch_learning_rate=16"
+    printed = train(study, f"{settings} hydra.run.dir=run")
+    _, summary = read(study / "run")
+    assert get_rate(study / "run") < 16 and "stale updates make your rate of 16 unstable" in printed
+    assert "learning_rate=16" in summary["speedup/baseline"] and summary["run/rate_source"] == "user"
+
+
+@pytest.fixture
+def build(study, monkeypatch):
+    monkeypatch.syspath_prepend(study / "study")
+    monkeypatch.chdir(study)
+
+    def build_setup(settings):
+        return setup(f"hydra.searchpath=[file://{study}/study]", "problem=mine", "tracking=none", *settings.split())
+
+    return build_setup
+
+
+@pytest.mark.parametrize(
+    ("settings", "source", "has_trials"),
+    [
+        ("algorithm=all_reduce", "search", True),
+        ("algorithm=hogwild", "search", True),
+        ("algorithm=diloco", "search", True),
+        ("algorithm=all_reduce problem.minibatch_learning_rate=0.1", "user", False),
+        ("algorithm=hogwild problem.minibatch_learning_rate=0.1", "user", True),
+        ("algorithm=parameter_server problem.minibatch_learning_rate=0.1", "user", True),
+        ("algorithm=parameter_server algorithm.learning_rate=0.1", "user", False),
+        ("algorithm=local_sgd algorithm.outer_learning_rate=${algorithm.learning_rate}", "problem", False),
+        ("algorithm=ensemble", "problem", False),
+    ],
+)
+def test_only_a_rate_that_nobody_gave_is_searched(build, settings, source, has_trials):
+    run = build(f"{settings} hardware=sim_cpu hardware.num_workers=2")
+    assert (run.rate_source, run.needs_rate_trials) == (source, has_trials)
+
+
+@pytest.mark.parametrize("algorithm", ["hogwild", "sgd", "sgld"])
+def test_an_algorithm_without_a_native_kernel_takes_minibatches(build, algorithm):
+    assert build(f"algorithm={algorithm} hardware=sim_cpu").algorithm.batch_size == 32
+
+
+def test_a_baseline_has_the_optimizer_of_its_run(build):
+    run = build(f"algorithm=diloco {CLUSTER}")
+    assert make_baseline(run).algorithm.optimizer == run.algorithm.optimizer
+
+
+@pytest.mark.parametrize("kind", ["large", "slow"])
+def test_a_large_or_slow_model_gets_only_a_few_short_trials(build, monkeypatch, kind):
+    lengths = []
+    try_setup = trials.try_setup
+
+    def count_trial(setup, seed, stop_epochs, watch):
+        result = try_setup(setup, seed, stop_epochs, watch)
+        lengths.append(stop_epochs)
+        return result
+
+    monkeypatch.setattr(trials, "try_setup", count_trial)
+    monkeypatch.setattr(size, "PILOT_S", 0.0)
+    monkeypatch.setattr(size, "LONG_S", 0.0 if kind == "slow" else size.LONG_S)
+    large = "weights.large_bytes=1" if kind == "large" else ""
+    run = build(f"algorithm=all_reduce {CLUSTER} hardware.num_workers=2 algorithm/schedule=cosine {large}")
+    search = RunSearch(run, Progress(Terminal()))
+    assert search.find_learning() is None
+    found = search.find_rates(run.settings.target)
+    assert found.is_brief and found.rate > 1
+    assert len(lengths) <= 2 * BRIEF_TRIALS and max(lengths) <= run.epochs / 4
