@@ -79,6 +79,11 @@ def try_setup(setup: Setup, seed: int, stop_epochs: float, watch: Callable[[int]
         setup = use_whole_budget(setup, seed, stop_epochs)
     else:
         setup = stop_at_target(setup, seed, stop_epochs, TRIAL_OBSERVATIONS)
+    return run_and_score(setup, watch)
+
+
+def run_and_score(setup: Setup, watch: Callable[[int], None] | None = None) -> Result:
+    """Run a setup as it is, without a record or any output, and return its result as a trial."""
     quiet = Progress(Console(quiet=True))
     return score_trial(setup, execute_setup(setup, describe_run(setup, {}, None), "", quiet, watch=watch))
 

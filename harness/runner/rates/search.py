@@ -4,6 +4,7 @@
     2. The baseline's rates race to the target.
     3. The run's rates race from the baseline's winner, and a default budget grows until the winner arrives within it.
 
+Each winner is rehearsed with another seed, and its rate is halved if it then fails.
 A large or slow model gets no target and no race. A few short trials choose each of its rates by their loss.
 """
 
@@ -30,9 +31,11 @@ from harness.target import Target
 from harness.terminal.progress import Progress
 from harness.tuning.learning_rate import COARSE, RateSearch, point_of
 from harness.tuning.level import ROUGH_STEPS, Learning, climb_rates, find_best_learning, find_rough_learning
+from harness.tuning.rehearsal import rehearse
 from harness.tuning.stale_rate import lower_unstable_rate
+from harness.tuning.trials import Search
 
-RESERVE = 2.5  # a default budget is at least this multiple of the winner's epochs, since the run has another seed
+RESERVE = 2.0  # a default budget is at least this multiple of the winner's epochs, since the run has another seed
 BASELINE_ROOM = 4.0  # the baseline's trials take at most this multiple of a default budget
 LONGER_SCHEDULES = 3  # the most times that a default budget is doubled, if the schedule follows it
 BRIEF_TRIALS = 4  # the most trials for each rate of a large or slow model
@@ -164,11 +167,16 @@ def _race(
     follows_budget = bool(why_length_matters(setup))
     longest = setup.epochs if follows_budget else most_epochs
     first = longest if follows_budget else first_epochs
-    best = trials.run(lambda: RateSearch("", (), longest).race(rate, first, is_near=True), label, target.level)
-    if not best.first.reached:
-        return RaceWinner(best.rate if best.first.left < 1 else rate)
-    budget_epochs = setup.epochs if follows_budget else float(math.ceil(RESERVE * best.epochs))
-    return RaceWinner(best.rate, budget_epochs, best.epochs)
+
+    def search() -> Search[RaceWinner]:
+        best = yield from RateSearch("", (), longest).race(rate, first, is_near=True)
+        if not best.first.reached:
+            return RaceWinner(best.rate if best.first.left < 1 else rate)
+        safe = yield from rehearse(best, longest, follows_budget)
+        budget_epochs = setup.epochs if follows_budget else float(math.ceil(RESERVE * safe.epochs))
+        return RaceWinner(safe.rate, budget_epochs, safe.epochs)
+
+    return trials.run(search, label, target.level)
 
 
 def _try_briefly(trials: Trials, label: str, target: Target, rate: float) -> RaceWinner:

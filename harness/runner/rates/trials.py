@@ -18,8 +18,8 @@ from harness.core.checkpoints.attempt import Checkpointing
 from harness.core.checkpoints.faults import Faults
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError
-from harness.runner.baselines.size import Pace, TooLong
-from harness.runner.baselines.trials import try_setup
+from harness.runner.baselines.size import FEW_OBSERVATIONS, Pace, TooLong
+from harness.runner.baselines.trials import run_and_score, try_setup
 from harness.runner.check import check_setup
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.scaling import Measurements, Scaling
@@ -28,6 +28,7 @@ from harness.settings.build import build
 from harness.settings.folders import CONF
 from harness.settings.options import with_parts
 from harness.terminal.progress import Progress
+from harness.tuning.rehearsal import REHEARSAL
 from harness.tuning.trials import RATE, Result, Search, Trial, driven
 
 # A simulation is an option of `hardware` with one of `hardware/compute`. Fixed costs are the quickest to simulate, but
@@ -122,9 +123,14 @@ def _run_trial(machine: Setup, trial: Trial, pace: Pace | None, redraw: Callable
             pace(samples)
 
     setup = replace(machine, algorithm=replace(machine.algorithm, learning_rate=dict(trial.settings)[RATE]))
-    if not why_length_matters(setup):  # then only `stop_epochs` ends the trial
-        setup = replace(setup, settings=replace(setup.settings, budget=Budget(2 * trial.stop_epochs, observations=1)))
     try:
+        if trial.case == REHEARSAL:
+            budget = Budget(trial.stop_epochs, FEW_OBSERVATIONS)
+            return run_and_score(
+                replace(setup, settings=replace(setup.settings, budget=budget, seed=trial.seed)), watch
+            )
+        if not why_length_matters(setup):  # then only `stop_epochs` ends the trial
+            setup = replace(setup, settings=replace(setup.settings, budget=Budget(2 * trial.stop_epochs, 1)))
         return try_setup(setup, trial.seed, trial.stop_epochs, watch)
     except Exception as error:
         return Result(error=scrubbed(str(error)), is_refused=True)

@@ -7,6 +7,7 @@ import pytest
 from commands import command
 from composed import setup
 
+from harness.records.baselines import read_baselines
 from harness.runner.baselines import size
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.rates import trials
@@ -63,6 +64,10 @@ def get_rate(folder):
     return read(folder)[0]["config"]["algorithm"]["learning_rate"]
 
 
+def read_baseline_name(folder):
+    return read_baselines(folder / "baselines.json")["runs"]["baseline"].summary["run/name"]
+
+
 def list_searches(study):
     return {file: file.stat().st_mtime_ns for file in study.glob("runs/searches/*/search.json")}
 
@@ -75,7 +80,7 @@ def test_a_run_finds_its_rate_and_target_and_other_seeds_and_machines_search_not
     assert rate >= 1  # the inputs are small, so the first guess of 0.1 is far too low
     assert summary["target/reached"] and summary["run/rate_source"] == "search"
     assert summary["stat/efficiency_ratio"] > 0.3 and "speedup/time_to_target" in summary
-    assert f"learning_rate={manifest['searched']['baseline_rate']:g}" in summary["speedup/baseline"]
+    assert f"learning_rate={manifest['searched']['baseline_rate']:g}" in read_baseline_name(study / "first")
 
     searches = list_searches(study)
     train(study, "algorithm=all_reduce hardware=sim_wan hardware.num_workers=4 seed=1 hydra.run.dir=second")
@@ -145,7 +150,7 @@ def test_a_server_lowers_an_unstable_rate_of_the_user_and_its_baseline_keeps_it(
     printed = train(study, f"{settings} hydra.run.dir=run")
     _, summary = read(study / "run")
     assert get_rate(study / "run") < 16 and "stale updates make your rate of 16 unstable" in printed
-    assert "learning_rate=16" in summary["speedup/baseline"] and summary["run/rate_source"] == "user"
+    assert "learning_rate=16" in read_baseline_name(study / "run") and summary["run/rate_source"] == "user"
 
 
 @pytest.fixture
@@ -193,14 +198,17 @@ def test_a_large_or_slow_model_gets_only_a_few_short_trials(build, monkeypatch, 
     lengths = []
     try_setup = trials.try_setup
 
+    def give_up(pace, samples):
+        raise size.TooLong(total_s=1000.0, samples_per_s=1.0)
+
     def count_trial(setup, seed, stop_epochs, watch):
         result = try_setup(setup, seed, stop_epochs, watch)
         lengths.append(stop_epochs)
         return result
 
     monkeypatch.setattr(trials, "try_setup", count_trial)
-    monkeypatch.setattr(size, "PILOT_S", 0.0)
-    monkeypatch.setattr(size, "LONG_S", 0.0 if kind == "slow" else size.LONG_S)
+    if kind == "slow":
+        monkeypatch.setattr(size.Pace, "__call__", give_up)
     large = "weights.large_bytes=1" if kind == "large" else ""
     run = build(f"algorithm=all_reduce {CLUSTER} hardware.num_workers=2 algorithm/schedule=cosine {large}")
     search = RunSearch(run, Progress(Terminal()))
