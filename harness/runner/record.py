@@ -28,8 +28,8 @@ from harness.records.tracking.wandb_baseline import BaselineTracker
 from harness.runner.baselines.origin import Origin
 from harness.runner.baselines.references import References
 from harness.runner.evaluation.curves import Curves
+from harness.runner.found_rates import SEARCHED
 from harness.runner.input_files import READ_ONCE
-from harness.runner.rates.found import SEARCHED
 from harness.runner.resume.earlier_run import describe_resumable
 from harness.runner.resume.preparation import describe_identity
 from harness.runner.resume.stored_settings import describe_first_weights

@@ -23,7 +23,7 @@ from harness.records.canonical import digest
 from harness.records.own_steps import OwnStep, Work, find_nearest_step
 from harness.records.tracking import Tracking
 from harness.rules import given_settings
-from harness.runner.rates.found import FoundRates, RateSource
+from harness.runner.found_rates import FoundRates, RateSource
 from harness.runner.scaling import Scaling
 from harness.runner.settings import Settings
 from harness.sampling.policies import DataPolicy, Partitioned

@@ -18,7 +18,7 @@ from harness.records.changed_files import FileChanges
 from harness.records.class_defaults import TAGGED
 from harness.records.record import Record
 from harness.runner.defaults.keys import EPOCHS, RATE, rebuild_group
-from harness.runner.rates.found import SEARCHED
+from harness.runner.found_rates import SEARCHED
 from harness.runner.setup import Setup
 from harness.runner.stored_values import restore_values_
 from harness.settings.build import instantiate

@@ -23,7 +23,7 @@ from harness.runner.baselines.tuned import ROOM
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.defaults.keys import EPOCHS
 from harness.runner.defaults.rate import count_stale_updates
-from harness.runner.rates.found import FoundRates
+from harness.runner.found_rates import FoundRates
 from harness.runner.rates.kept import search_once
 from harness.runner.rates.trials import NoTrials, Trials
 from harness.runner.setup import Setup

@@ -17,7 +17,7 @@ from harness.records.record import Record
 from harness.runner.baselines.taken_target import find_shared_learning, set_target
 from harness.runner.building.components import build_tracking
 from harness.runner.defaults.keys import EPOCHS, RATE
-from harness.runner.rates.found import SEARCHED, FoundRates
+from harness.runner.found_rates import SEARCHED, FoundRates
 from harness.runner.rates.kept import write_fields
 from harness.runner.rates.search import RunSearch
 from harness.runner.setup import Setup

@@ -13,6 +13,7 @@ from functools import cache, cached_property
 
 from omegaconf import DictConfig, OmegaConf
 
+from hardware.simulated.machine import Simulated
 from harness.budget import Budget
 from harness.core.checkpoints.attempt import Checkpointing
 from harness.core.checkpoints.faults import Faults
@@ -84,7 +85,7 @@ class Trials:
         setup = _drop_events(self.setup)
         hardware = setup.hardware
         machines = [] if setup.problem.is_large else _check_simulation(setup)
-        uses_gpu = hardware.has_gpus if hardware.kind == "real" else getattr(hardware, "values_on", None) == "cuda"
+        uses_gpu = hardware.values_on == "cuda" if isinstance(hardware, Simulated) else hardware.has_gpus
         if (uses_gpu or not machines) and not hardware.joins_world:  # a launcher's ranks run only one program
             machines.append(setup)
         return machines

@@ -21,7 +21,7 @@ from harness.runner.build import rebuild_setup
 from harness.runner.checkpoint_weights import COPIES
 from harness.runner.checks import apply_checks
 from harness.runner.checks.workers import fit_workers_to_layers
-from harness.runner.rates.found import SEARCHED
+from harness.runner.found_rates import SEARCHED
 from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
 from harness.runner.stored_values import restore_values_

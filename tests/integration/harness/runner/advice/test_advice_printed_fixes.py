@@ -56,7 +56,7 @@ def test_the_command_that_continues_after_too_many_faults_gets_past_them(tmp_pat
     ("words", "cause"),
     [
         ("algorithm=hogwild algorithm.max_grad_norm=1.0", "algorithm.max_grad_norm=1.0"),
-        ("algorithm=sgd algorithm/optimizer=momentum", "algorithm/optimizer"),
+        ("algorithm=sgd algorithm/optimizer=momentum algorithm.batch_size=1", "algorithm/optimizer"),
         ("algorithm=svrg algorithm.autocast=bfloat16 problem=digits_mlp", "problem=digits_mlp"),
     ],
 )

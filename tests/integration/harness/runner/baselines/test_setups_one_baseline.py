@@ -1,6 +1,7 @@
-"""A problem has one baseline on a machine, whichever algorithm and number of workers a run has."""
+"""A problem has one baseline for an optimizer and a machine, whichever algorithm and number of workers a run has."""
 
 import json
+from dataclasses import replace
 from itertools import product
 
 import pytest
@@ -17,6 +18,7 @@ from harness.runner.baselines.setups import keep_one_worker, make_baseline, make
 from harness.runner.baselines.size import keep_first_steps
 from harness.runner.build import build_setup
 from harness.runner.defaults.baseline import CONSTANT
+from harness.runner.found_rates import FoundRates
 from harness.runner.identity import describe_run
 from harness.runner.run import execute_and_record
 from harness.settings.composing import composed
@@ -66,6 +68,10 @@ def check_one_baseline(case, algorithms_and_workers):
         if run.algorithm.compared_with != "sgd":
             continue
         baseline = make_baseline(run)
+        optimizer = run.algorithm.known_settings.optimizer or PlainSGD(0.0)
+        if optimizer != PlainSGD(0.0) and not baseline.algorithm.releases_gil(run.problem):
+            assert (baseline.algorithm.optimizer, baseline.algorithm.batch_size) == (optimizer, batch_size), algorithm
+            continue
         assert baseline.algorithm == SGD(learning_rate, batch_size, 1, PlainSGD(0.0), CONSTANT), algorithm
         assert baseline.epochs == epochs, algorithm
         # The dual method adds a regulariser to the problem, and a framework's fused kernels change a simulated GPU.
@@ -132,9 +138,9 @@ def test_the_run_on_one_worker_takes_a_few_steps_in_whole_periods(settings, samp
     assert first_steps.settings.budget.observations == 2 and first_steps.settings.target.level is None
 
 
-def train(folder, *settings):
+def train(folder, *settings, found_rates=None):
     """Return the summary of a run, and those of all sequential baselines so far."""
-    run = setup("tracking=files", f"runs_dir={folder}", *settings)
+    run = replace(setup("tracking=files", f"runs_dir={folder}", *settings), found_rates=found_rates)
     info = describe_run(run, {}, None)
     outcome = execute_and_record(run, info, [], folder / info.id, Progress(Console(quiet=True)))
     assert outcome.failure is None
@@ -152,9 +158,9 @@ def test_runs_until_the_target_share_their_baseline_whatever_their_length(tmp_pa
     assert len(baselines) == 1 and long["speedup/baseline_id"] == short["speedup/baseline_id"]
 
 
-def test_a_run_goes_on_without_a_baseline_if_only_the_problems_default_rate_diverges(tmp_path):
-    unstable = ["problem=least_squares", "hardware=sim_dgx", "problem.minibatch_learning_rate=1e30"]
-    summary, _ = train(tmp_path, "algorithm=diloco", *unstable, "hardware.num_workers=2", "budget.steps=4")
+def test_a_run_goes_on_without_a_baseline_if_only_that_diverges_at_the_users_rate(tmp_path):
+    server = ["algorithm=parameter_server", "problem=least_squares", "hardware=sim_dgx", "hardware.num_workers=2"]
+    summary, _ = train(tmp_path, *server, "budget.steps=4", found_rates=FoundRates(0.01, baseline_rate=1e30))
     assert "problem.minibatch_learning_rate" in summary["speedup/baseline_limit"]
     assert "speedup/throughput" not in summary and "speedup/self" in summary
 

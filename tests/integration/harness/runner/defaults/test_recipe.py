@@ -131,7 +131,7 @@ def test_a_rate_that_the_recipe_gives_to_adam_is_not_called_one_for_sgd():
 def test_the_baseline_of_the_scaling_study_is_the_same_for_all_algorithms_and_workers():
     small = ["experiment=scaling", "problem.samples=3000", "problem.test_samples=10"]
     runs = [setup(*small, *more.split()) for more in ("seed=0", "algorithm=gossip hardware.num_workers=4")]
-    runs += [setup(*small, other) for other in ("algorithm=diloco", "algorithm=federated", "algorithm/optimizer=adam")]
+    runs += [setup(*small, other) for other in ("algorithm=federated", "algorithm/optimizer=adam")]
     assert [run.algorithm.batch_size for run in runs[:2]] == [32, 512]
     (baseline,) = {repr(make_baseline(run).algorithm) for run in runs}
     assert "batch_size=512" in baseline and "beta1=0.7" in baseline
