@@ -1,5 +1,6 @@
 """Brings a `summary.json` into today's form. Some steps need the run's curve, which is read only for them."""
 
+import re
 from collections.abc import Callable
 from statistics import median
 
@@ -8,7 +9,8 @@ from harness.records.migrations.crossings import ReadCurve, judge_crossing
 from harness.records.migrations.formats import Release
 from harness.records.time_scale import BEST_FACTOR, MEDIAN, TIMING_FACTOR, TIMINGS, find_median_factor
 from harness.target import BLEW_UP, Target, has_blown_up
-from harness.terminal.caveats import CAVEATS, NO_EXCHANGE, WARNING
+from harness.terminal.caveats import CAVEATS, NO_EXCHANGE, WARNING, Caveat
+from harness.terminal.speedup import FAIR, RATE_SOURCE
 
 _UNCERTAINTY = "target/uncertainty_frac"
 _ONE_RATE = "workers that average their steps have the learning rate of one worker, which lowers their efficiency"
@@ -79,6 +81,24 @@ def _drop_proposed_targets(summary: Summary, read_curve: ReadCurve) -> Summary:
     return {key: value for key, value in summary.items() if key not in proposals}
 
 
+def _state_rate_source(summary: Summary, read_curve: ReadCurve) -> Summary:
+    """Say who has chosen the learning rate of a run with an untuned baseline, or else warn that no search has."""
+    command = summary.get("speedup/tune_command")
+    if RATE_SOURCE in summary or not command:
+        return summary
+    if re.search(r"(algorithm\.|problem\.(minibatch_)?)learning_rate=", command):  # it has the run's typed settings
+        return summary | {RATE_SOURCE: "user"}
+    if summary.get("speedup/baseline_from_recipe"):
+        return summary | {RATE_SOURCE: "problem"}
+    caveats = summary.get(CAVEATS, [])
+    if any(caveat["fix"].startswith(FAIR) for caveat in caveats):
+        return summary
+    sentence = "no search has chosen the learning rate, since an earlier release made the run"
+    caveat = Caveat("unfair", sentence, FAIR + command)
+    warning = "; ".join(filter(None, [summary.get(WARNING), caveat.text]))
+    return summary | {CAVEATS: [*caveats, caveat._asdict()], WARNING: warning}
+
+
 def _reword_fixed_rate(summary: Summary, read_curve: ReadCurve) -> Summary:
     """Keep a caveat on the rate from quoting the run's efficiency, which is another one against a table's baseline."""
     for place, caveat in enumerate(summary.get(CAVEATS, [])):
@@ -99,4 +119,5 @@ STEPS: tuple[tuple[Release, Callable[[Summary, ReadCurve], Summary]], ...] = (
     ((0, 17), _drop_proposed_targets),
     ((0, 5), _add_range_of_errors),
     ((0, 21), _reword_fixed_rate),
+    ((0, 21), _state_rate_source),
 )
