@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from harness.commands.tune import lines
-from harness.commands.tune.answer import Contest, describe_repeating_call, rank_winners, why_not
+from harness.commands.tune.answer import Contest, Measured, describe_repeating_call, rank_winners, why_not
 from harness.commands.tune.study import grouped
 from harness.compare.ranking.lines import TARGET
 from harness.compare.ranking.rows import Table
@@ -16,7 +16,7 @@ from harness.compare.text.deciding import LABEL, describe_open_duels
 from harness.compare.text.doubts import FEW_SEEDS, MISSED_TARGET, Doubt
 from harness.compare.verdict.contests import KINDS
 from harness.compare.verdict.more_seeds import count_needed_seeds
-from harness.compare.verdict.recommendations import list_recommendations
+from harness.compare.verdict.recommendations import find_main_recommendation, list_recommendations
 from harness.settings.folders import shown
 from harness.terminal.calls import choose_wording, is_python_caller
 from harness.terminal.commands import typed
@@ -35,12 +35,21 @@ def print_ending(console: Terminal, contests: Sequence[Contest], folder: Path | 
             show_ranking(ranked[-1], console, list_tuning_notes(of_problem))
     doubts = list_tuning_doubts(contests, ranked, folder)
     show_conclusion(ranked, doubts, console)
-    winner = contests[0].rows[0]
+    winner = _find_advised_row(contests[0])
     if winner.summaries and len(ranked) == 1:  # the report has the commands for several problems
         command = describe_repeating_call(winner.winner) if is_python_caller() else contests[0].entry(winner)["command"]
         console.say(f"to repeat   {command}")
     if folder is not None and len(doubts) > 1:
         console.say(f"details     {count_further_doubts(doubts)}see the report")
+
+
+def _find_advised_row(contest: Contest) -> Measured:
+    """Return the row that the conclusion recommends, or else the fastest one."""
+    main = find_main_recommendation(contest.table, contest.setup.hardware.kind) if contest.table else None
+    for row in contest.rows:
+        if main is not None and main.advised is not None and row.line is main.advised:
+            return row
+    return contest.rows[0]
 
 
 def list_tuning_doubts(contests: Sequence[Contest], ranked: Sequence[Table], folder: Path | None) -> list[Doubt]:

@@ -11,13 +11,14 @@ from harness.commands.sweeps.objective import read_objective
 from harness.commands.tune import lines
 from harness.commands.tune.answer import Contest
 from harness.commands.tune.cases import baselines_of, rows_of
-from harness.commands.tune.ending import list_tuning_doubts
+from harness.commands.tune.ending import list_tuning_doubts, print_ending
 from harness.commands.tune.study import Winner
 from harness.crossing import DECIDING_GROWTH
 from harness.records.record import Record
 from harness.runner.baselines.trials import try_setup
 from harness.settings.composing import composed
 from harness.target import Target
+from harness.terminal.console import Terminal
 from harness.tuning.learning_rate import RateSearch
 from harness.tuning.trials import BATCH, RATE, Result, driven
 
@@ -36,10 +37,11 @@ def row():
     return rows_of(["algorithm=all_reduce", *problem, *workers, "target.loss=0.1", "tracking=files"], [], None)[0][0]
 
 
-def make_winner(folder, row, curves, *settings, first_seed=0):
+def make_winner(folder, row, curves, *settings, first_seed=0, workers=2):
     runs = {}
+    workers = 1 if row.case.is_sequential else workers
     for seed, rows in enumerate(curves, first_seed):
-        record = write_trained(folder / f"{seed}", "sgd", rows, seed=seed, workers=1 if row.case.is_sequential else 2)
+        record = write_trained(folder / f"{seed}", "sgd", rows, seed=seed, workers=workers)
         runs[seed] = Result(1.0, 1.0, record=str(record), spent_epochs=1.0)
     return Winner(row, None, (*settings, (RATE, 0.1)), runs)
 
@@ -126,6 +128,16 @@ def test_a_tuning_and_a_comparison_of_its_runs_have_the_same_outcome(tmp_path, r
     assert (entry["outcome"], entry["loses_to_baseline"]) == (outcome, outcome == "lost")
     contest.amend_records()
     assert twinclock.compare(tmp_path / "row").to_dataframe()["simulated_outcome"].tolist() == [outcome]
+
+
+def test_a_tuning_ends_with_the_command_of_the_row_that_it_recommends(tmp_path, row, capsys):
+    (sequential,) = baselines_of([row])
+    more = replace(row, case=row.case.with_workers(8))
+    winners = [make_winner(tmp_path / "baseline", sequential, [curve(2)] * 3)]
+    winners.append(make_winner(tmp_path / "few", row, [curve(2, epoch_s=0.5)] * 3))
+    winners.append(make_winner(tmp_path / "more", more, [curve(2, epoch_s=0.499)] * 3, workers=8))
+    print_ending(Terminal(), [Contest(winners)], None)
+    assert "num_workers=2" in capsys.readouterr().out.partition("to repeat")[2]
 
 
 def test_a_winners_command_keeps_the_launcher_of_its_trials(tmp_path, row):

@@ -23,7 +23,7 @@ def test_one_worker_beside_a_server_says_why_it_is_slower_and_show_adds_the_deta
     assert done.returncode == 0, done.stderr
     labels = list_labels(done.stdout)
     assert labels[:3] == ["speedup", "slower", "try"], done.stdout
-    assert re.search(r"speedup .*not tuned", done.stdout)
+    assert "not tuned" not in done.stdout
     assert re.search(r"slower .*only one worker.*communication", done.stdout)
     assert re.search(r"^  details +.*show$", done.stdout, re.M)
 

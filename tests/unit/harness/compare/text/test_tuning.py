@@ -25,6 +25,7 @@ def test_the_sweep_and_its_report_offer_to_tune_all_algorithms_also_those_withou
         command = f"twinclock tune algorithm={name} seed={seed} problem=digits_mlp"
         warning = None if name == "hogwild" else f"it is unfair; for a fair comparison: {command}"
         summary = {"speedup__tune_command": command, "run__warning": warning, "perf__time_per_epoch_s": 1.0}
+        summary["run__rate_source"] = "problem"
         Record(write_run(tmp_path / str(number), algorithm=name, seed=seed, **summary)).amend({"group": "sweep"})
     offer = f"it is unfair; tune the rates {FAIR}twinclock tune algorithm=ddp,gossip,hogwild problem=digits_mlp"
     assert list_warnings(tmp_path) == [f"in 2 rows of ddp and gossip, {offer}"]
