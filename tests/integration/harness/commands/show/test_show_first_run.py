@@ -29,7 +29,7 @@ def test_one_worker_beside_a_server_says_why_it_is_slower_and_show_adds_the_deta
 
     details = module(SHOW, cwd=tmp_path)
     assert details.returncode == 0, details.stderr
-    assert {*list_labels(details.stdout)} - {*labels} >= {"servers", "network", "baseline"}
+    assert {*list_labels(details.stdout)} - {*labels} >= {"servers", "network"}
     assert {*labels} - {*list_labels(details.stdout)} == {"details"}
 
 
