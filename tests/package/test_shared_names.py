@@ -33,7 +33,7 @@ def script(folder, files, code):
 def trained(folder, files, model, *more):
     problem = f"defaults: [custom, _self_]\nmodel: {model}\ndataset: samples.data\nloss: torch.nn.CrossEntropyLoss\n"
     write(folder, {**files, "samples.py": DATA, "problem/mine.yaml": problem})
-    usual = ["hardware=sim_ethernet", "baseline=none", "tracking=files"]
+    usual = ["hardware=sim_ethernet", "baseline=none", "tracking=files", "problem.minibatch_learning_rate=0.1"]
     return command("--config-dir", folder, *usual, *SMALL, *more, runs_dir=folder / "runs")
 
 

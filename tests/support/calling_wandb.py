@@ -12,6 +12,7 @@ from twinclock import Algorithm, flatten_
 ALGORITHM = "{_target_: calling_wandb.Calling, learning_rate: 0.1, batch_size: 4}"
 PROBLEM = """\
 defaults: [custom, _self_]
+minibatch_learning_rate: 0.1
 model: {_target_: calling_wandb.Model}
 dataset: {_target_: calling_wandb.Rows}
 loss: {_target_: calling_wandb.loss}

@@ -45,6 +45,7 @@ class Rows(torch.utils.data.Dataset):
 """
 PROBLEM = """
 defaults: [custom, _self_]
+minibatch_learning_rate: 0.1
 model: {_target_: torch.nn.Linear, in_features: 2, out_features: 2}
 dataset: {_target_: blas_study.Rows}
 loss: {_target_: torch.nn.CrossEntropyLoss}

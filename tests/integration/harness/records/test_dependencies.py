@@ -36,6 +36,7 @@ class Samples:
 """
 YAML = """
 defaults: [custom, _self_]
+minibatch_learning_rate: 0.1
 model: {_target_: torch.nn.Linear, in_features: 1, out_features: 2}
 dataset: {_target_: own_samples.Samples, folder: '%s'}
 loss: torch.nn.CrossEntropyLoss

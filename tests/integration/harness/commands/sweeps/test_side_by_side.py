@@ -79,6 +79,7 @@ def data(name="rows.txt", rewrites=False):
 """
 USERS = [
     *("problem=custom", "problem.model=mine.model", "problem.loss=torch.nn.CrossEntropyLoss"),
+    "algorithm.learning_rate=0.1",
     *("algorithm=all_reduce", "algorithm._target_=mine.Mine", "algorithm.batch_size=8", "hardware.num_workers=2"),
     *("budget.epochs=1", "budget.observations=1", "tracking=files"),
 ]

@@ -67,6 +67,7 @@ def data():
 '''
 USERS = [
     *("-m", "problem=custom", "problem.dataset=mine.data", "problem.loss=torch.nn.CrossEntropyLoss"),
+    "algorithm.learning_rate=0.1",
     *("problem.model={_target_:mine.model,width:2}", "algorithm=all_reduce", "algorithm._target_=mine.Reporting"),
     *("hardware=sim_here", "hardware.num_workers=2", "budget.epochs=1", "budget.observations=1"),
     *("tracking=files", "baseline=none", "hydra.sweeper.n_jobs=2", "hydra.sweep.dir=sweep"),

@@ -52,6 +52,7 @@ def make_closure():
 '''
 PROBLEM = """
 defaults: [custom, _self_]
+minibatch_learning_rate: 0.1
 model: {_target_: torch.nn.Linear, in_features: 4, out_features: 3}
 dataset: {_target_: remembering.make_data}
 metrics: {calls: {_target_: remembering.Counter}}
