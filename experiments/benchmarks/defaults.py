@@ -11,6 +11,9 @@ are simulated. One with 64 workers takes about five minutes. With one seed, all 
 `first_runs` types the two words that name an algorithm of each family and its hardware, real and simulated, and the
 seed. Each command has a new `runs_dir`, so its seconds include the imports and the baseline. The
 result has the speedups of the seeds, their median, and the longest command. Kernels are compiled by the first run.
+On `mnist1d`, batches of 96, 192 and 384 samples need 1.05, 1.23 and 1.79 epochs to the target, in the mean of three
+seeds. Two simulated stages have 0.86x the throughput of one worker with two micro-batches of 48 samples, and 1.06x with
+two of 96. So no layout lets a pipeline gain, and the default keeps the batch small.
 
 `scaling` gives the virtual speedups of `all_reduce` on 64 workers for the seeds 101 to 103, and their median. The
 recipe was not chosen with these seeds.

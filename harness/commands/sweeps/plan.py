@@ -33,7 +33,7 @@ from harness.runner.build import build_setup
 from harness.runner.building.folder_name import name_folder_
 from harness.runner.defaults.batch import find_num_workers
 from harness.runner.settings import WORKERS
-from harness.settings.default_problem import USUAL_PROBLEM
+from harness.settings.default_problem import LAYERED_PROBLEM, USUAL_PROBLEM, list_default_problems
 from harness.settings.invocation import Invocation, make_current, restored
 from harness.settings.mistakes import MISTAKES
 from harness.settings.outside_hydra import GROUPS
@@ -369,6 +369,9 @@ def _explain_problems(sweep: DictConfig, fitted: Sequence[Fitted[Mapping[str, st
         return []
     problems = ", and ".join(f"{problem} for {', '.join(names)}" for problem, names in algorithms.items())
     common = next(problem for problem in algorithms if problem != USUAL_PROBLEM)
+    for algorithm in itertools.chain(*algorithms.values()):
+        if LAYERED_PROBLEM in list_default_problems(algorithm):  # it cannot train a linear model
+            common = LAYERED_PROBLEM
     return [f"the default problem is {problems}, so they are ranked apart: add problem={common} to compare them all"]
 
 

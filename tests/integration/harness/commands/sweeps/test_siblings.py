@@ -25,7 +25,7 @@ def project(tmp_path, monkeypatch):
 
 
 def sweep(*arguments):
-    done = command("-m", *arguments, cwd=Path.cwd())
+    done = command("-m", *arguments, cwd=Path.cwd(), as_typed=True)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
@@ -157,3 +157,12 @@ def test_weights_that_were_trained_on_row_numbers_are_refused_with_the_setting_t
     refused = command(*run, "weights.load=old", cwd=tmp_path)
     assert refused.returncode == 1 and "problem.keep_row_numbers=true" in refused.stderr
     assert command(*run, "weights.load=old", "problem.keep_row_numbers=true", cwd=tmp_path).returncode == 0
+
+
+@pytest.mark.slow
+def test_jobs_that_join_a_sweep_on_the_regression_take_it_unless_they_need_layers():
+    typed = ["hardware=sim_ethernet", "hardware.num_workers=2", *(word for word in QUICK if "compute" not in word)]
+    store_sweep("algorithm=all_reduce", *typed, defaults=["problem=logistic_regression"])
+    sweep("algorithm=all_reduce,gossip,pipeline", *typed, "resume=old")
+    problems = [Record(folder).manifest()["tags"][2] for folder in sorted(Path("old").glob("[0-9]-*"))]
+    assert problems == ["logistic_regression", "logistic_regression", "digits_mlp"]

@@ -56,8 +56,9 @@ def test_a_slow_run_prints_its_cause_and_one_command(tmp_path):
 
 @pytest.mark.slow
 def test_the_command_keeps_a_default_problem_that_another_algorithm_would_not_get(tmp_path):
-    typed = ["algorithm=svrg", "hardware=sim_numa2", "budget.epochs=1.1", "budget.observations=1", "tracking=files"]
-    assert command(*typed, runs_dir=tmp_path, as_typed=True).returncode == 0
+    typed = ["algorithm=svrg", "hardware=sim_numa2", "budget.epochs=2", "target.loss=0.55", "budget.observations=4"]
+    done = command(*typed, "tracking=files", runs_dir=tmp_path, as_typed=True)
+    assert "slower" in done.stdout, done.stdout + done.stderr
     (path,) = tmp_path.glob("2*/*/summary.json")
     words = json.loads(path.read_text())["speedup/command"].split()
     assert {"algorithm=sgd", "problem=logistic_regression"} <= set(words)
