@@ -8,7 +8,7 @@ for DiLoCo", arXiv:2503.09799). Unlike in that paper, few points of the grid are
     refine     the race goes on with factors of sqrt(2)
     confirm    the best ones get more seeds, since a rate near the limit of stability may win by luck
 
-A run whose rate nobody gave takes the winner of the race. A tuning also refines and confirms it.
+A run whose rate nobody gave takes the winner of the race. A tuning takes all four steps.
 """
 
 import math
@@ -28,7 +28,7 @@ CLOSE = 1.3  # a learning rate gets more seeds if it needs at most this multiple
 UNLUCKY = 3.0  # a further seed is given up after this multiple of the best learning rate's epochs
 STAGNANT = 0.9  # longer trials are stagnant if they leave more than this fraction of the previous gap to the target
 DEEPEST = 9  # the most learning rates that the coarse search tries below its best one
-PLATEAU_TRIALS = 2  # the most lower rates that are tried if the longest trials have all ended alike
+PLATEAU_TRIALS = 3  # the most far lower rates that a race tries if its trials have all ended alike
 PATIENT_EPOCHS = 10.0  # trials shorter than this grow even without progress, since a loss may begin flat
 
 
@@ -92,24 +92,31 @@ class RateSearch:
 
     def locate(self, rate: float, epochs: float, is_near: bool) -> Search[BestRate]:
         """Run the first part of `run`, which finds the best learning rate of the grid with one seed."""
-        best = yield from self.race(rate, epochs, is_near)
-        if best.first.reached:
-            yield from self._climb(1, epochs)
-        return self._summarize_point(self._find_best())
-
-    def race(self, rate: float, epochs: float, is_near: bool) -> Search[BestRate]:
-        """Run the first part of `locate`, which finds the best learning rate within a factor of 2."""
         self._start = point_of(rate)
         epochs = min(epochs, self._most_epochs)
         stride = 1 if self._is_brief else DOUBLE
         if is_near:
-            yield from self._run_trials([self._start], SEEDS[:1], epochs)
             yield from self._climb(stride, epochs)
-        if not self._get_first_result(self._find_best()).reached:
+        if not self._get_leader().reached:
             yield from self._approach(epochs)
-            yield from self._leave_plateau()
-        if self._get_first_result(self._find_best()).reached:
+        if self._get_leader().reached:
             yield from self._climb(stride, epochs)
+            yield from self._climb(1, epochs)
+        return self._summarize_point(self._find_best())
+
+    def race(self, rate: float, epochs: float) -> Search[BestRate]:
+        """Find the best learning rate near `rate` within a factor of 2. Unlike `locate`, this soon gives up a miss."""
+        self._start = point_of(rate)
+        epochs = min(epochs, self._most_epochs)
+        yield from self._climb(DOUBLE, epochs)
+        yield from self._leave_plateau(epochs)
+        left_before = math.inf  # the leader alone trains longer, for as long as that halves its gap to the target
+        while 0 < self._get_leader().left < left_before / 2 and epochs < self._most_epochs:
+            left_before = self._get_leader().left
+            epochs = min(GROWTH * epochs, self._most_epochs)
+            yield from self._run_trials([self._find_best()], SEEDS[:1], epochs)
+        if self._get_leader().reached:
+            yield from self._climb(DOUBLE, epochs)
         return self._summarize_point(self._find_best())
 
     def confirm(self) -> Search[BestRate]:
@@ -152,15 +159,15 @@ class RateSearch:
             reach = min(3 * reach, DEEPEST) if is_stagnant else 1
             epochs = min(GROWTH * epochs, self._most_epochs)
 
-    def _leave_plateau(self) -> Search[None]:
-        """Try lower rates with the longest trials, while no trial has arrived and the lowest rate is no worse."""
+    def _leave_plateau(self, epochs: float) -> Search[None]:
+        """Try far lower rates while no trial has arrived, and the lowest rate is not clearly worse than the best."""
         for _ in range(PLATEAU_TRIALS):
             lowest = self._list_points()[0]
-            leader = self._get_first_result(self._find_best())
+            leader = self._get_leader()
             is_worse = STAGNANT * self._get_first_result(lowest).left > leader.left
-            if leader.reached or leader.is_refused or is_worse or self._most_epochs == math.inf:
+            if leader.reached or leader.is_refused or is_worse:
                 return
-            yield from self._run_trials([lowest - COARSE], SEEDS[:1], self._most_epochs)
+            yield from self._run_trials([lowest - COARSE], SEEDS[:1], epochs)
 
     def _climb(self, stride: int, epochs: float) -> Search[None]:
         """Try the neighbours of the best point, one at a time and the higher one first, until neither is better.
@@ -168,6 +175,8 @@ class RateSearch:
         Args:
             epochs: the length of the trials as long as none has reached the target.
         """
+        if not self._results:
+            yield from self._run_trials([self._start], SEEDS[:1], epochs)
         while True:
             best = self._find_best()
             leader = self._get_first_result(best)
@@ -210,7 +219,7 @@ class RateSearch:
             trials = [self._make_trial(point, seed, epochs) for point, seed in keys]
             self._results |= zip(keys, (yield trials), strict=True)
         # The search must not follow a rate that only touches the target, so such a trial is repeated for longer.
-        while self._get_first_result(self._find_best()).is_cut_short:
+        while self._get_leader().is_cut_short:
             best = self._find_best()
             longer = float(f"{UNLUCKY * self._get_first_result(best).spent_epochs:.3g}")
             (result,) = yield [self._make_trial(best, SEEDS[0], longer)]
@@ -228,6 +237,9 @@ class RateSearch:
 
     def _get_first_result(self, point: int) -> Result:
         return self._results.get((point, SEEDS[0]), Result())
+
+    def _get_leader(self) -> Result:
+        return self._get_first_result(self._find_best())
 
     def _find_best(self) -> int:
         """Return the point whose first trial needed the fewest epochs, or else came closest to the target."""

@@ -21,6 +21,7 @@ from harness.runner.baselines.taken_target import count_budget_epochs
 from harness.runner.baselines.trials import MOST_EPOCHS, compute_step_epochs
 from harness.runner.baselines.tuned import ROOM
 from harness.runner.checks.budget import why_length_matters
+from harness.runner.defaults.batch import count_global_batch
 from harness.runner.defaults.keys import EPOCHS
 from harness.runner.defaults.rate import count_stale_updates
 from harness.runner.found_rates import FoundRates
@@ -148,7 +149,8 @@ class RunSearch:
         if not of_baseline.is_brief:
             may_grow = self._has_default_budget and of_baseline.target_epochs > 0
             most_epochs = max(run.epochs, min(MOST_EPOCHS, ROOM * run.epochs)) if may_grow else run.epochs
-            first_epochs = 2 * run.num_workers * of_baseline.target_epochs or run.epochs  # twice the baseline's steps
+            batches = max(1.0, count_global_batch(run) / self._baseline.step_samples)
+            first_epochs = 2 * batches * of_baseline.target_epochs or run.epochs  # twice the baseline's steps
             with suppress(NoTrials):
                 winner = _race(trials, label, target, rate, first_epochs, most_epochs)
                 for _ in range(LONGER_SCHEDULES if may_grow and why_length_matters(run) else 0):
@@ -169,7 +171,7 @@ def _race(
     first = longest if follows_budget else first_epochs
 
     def search() -> Search[RaceWinner]:
-        best = yield from RateSearch("", (), longest).race(rate, first, is_near=True)
+        best = yield from RateSearch("", (), longest).race(rate, first)
         if not best.first.reached:
             return RaceWinner(best.rate if best.first.left < 1 else rate)
         safe = yield from rehearse(best, longest, follows_budget)

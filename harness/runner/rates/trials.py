@@ -9,7 +9,7 @@ import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 
 from omegaconf import DictConfig, OmegaConf
 
@@ -98,16 +98,23 @@ class Trials:
         target = replace(machine.settings.target, loss=None, value=level, resolution=RESOLUTION)
         machine = replace(machine, settings=replace(machine.settings, target=target))
         results: list[Result] = []
-        with self._progress.phase(label, None, of="trials", rate="") as update:
+        trained = [0]  # the samples of each trial so far
+        with self._progress.phase(label, None, of="samples in trials", rate="") as update:
+
+            def watch(pace: Pace | None, samples: int) -> None:
+                trained[-1] = samples
+                update(sum(trained))
+                if pace is not None:
+                    pace(samples)
 
             def run_all(trials: Sequence[Trial]) -> list[Result]:
                 for trial in trials:
                     key = number, trial, level
                     if key not in self._results:
+                        trained.append(0)
                         pace = Pace(self._paced_samples) if is_paced else None
-                        self._results[key] = _run_trial(machine, trial, pace, lambda: update(len(results)))
+                        self._results[key] = _run_trial(machine, trial, partial(watch, pace))
                     results.append(self._results[key])
-                    update(len(results))
                 if number + 1 < len(self._machines) and all(result.is_refused for result in results):
                     raise NoTrials
                 return results[-len(trials) :]
@@ -115,14 +122,8 @@ class Trials:
             return driven(search, run_all)
 
 
-def _run_trial(machine: Setup, trial: Trial, pace: Pace | None, redraw: Callable[[], None]) -> Result:
+def _run_trial(machine: Setup, trial: Trial, watch: Callable[[int], None]) -> Result:
     """Run one trial. An error in the user's code counts as a refusal, and the run itself then reports it."""
-
-    def watch(samples: int) -> None:
-        redraw()
-        if pace is not None:
-            pace(samples)
-
     setup = replace(machine, algorithm=replace(machine.algorithm, learning_rate=dict(trial.settings)[RATE]))
     try:
         if trial.case == REHEARSAL:

@@ -60,9 +60,22 @@ def test_the_best_learning_rate_of_the_grid_is_found_from_a_distant_start(start,
 @pytest.mark.parametrize("start", [0.125, 0.5, 1.0, 4.0])
 def test_a_race_ends_within_a_factor_of_2_of_the_best_rate(start, beyond):
     log = []
-    best = driven(RateSearch("case", (), 20.0).race(start, 20.0, is_near=True), machine(beyond=beyond, log=log))
+    best = driven(RateSearch("case", (), 20.0).race(start, 20.0), machine(beyond=beyond, log=log))
     assert best.rate in (0.5, 1.0)
     assert len(log) <= (4 if start in (0.5, 1.0) else 12)
+
+
+def test_a_race_lengthens_only_its_leader_and_gives_up_a_target_that_no_rate_comes_closer_to():
+    assert driven(RateSearch("case", (), 200.0).race(0.5, 1.0), machine()).first.reached
+    lengths = []
+
+    def stagnate(trials):
+        lengths.extend(trial.stop_epochs for trial in trials)
+        rates = [dict(trial.settings)[RATE] for trial in trials]
+        return [Result(left=0.2 + abs(math.log2(rate)) / 10, spent_epochs=lengths[-1]) for rate in rates]
+
+    assert driven(RateSearch("case", (), 200.0).race(1.0, 10.0), stagnate).rate == 1.0
+    assert lengths == [10.0, 10.0, 10.0, 30.0]
 
 
 def test_hopeless_trials_are_stopped_early():
