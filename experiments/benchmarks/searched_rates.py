@@ -6,8 +6,8 @@ Each model is trained by three algorithms on 4 and 16 simulated workers. Prints 
 
     time_over_tuned   each row's virtual time to the target over that at its tuned rate, with the same batch, as the
                       geometric means of three seeds; null if a seed misses the target
-    sweep_cost        the real time of the sweep with its search, over that of the same runs with known rates
-    tuning_cost       the real time of a tuning of the same rows, over that of these runs
+    sweep_cost        the CPU time of the sweep with its search, over that of the same runs with known rates
+    tuning_cost       the CPU time of a tuning of the same rows, over that of these runs
     leaders           the fastest row of the sweep, and that of the tuning
 
 All commands run one job at a time. A model takes 10 to 30 minutes on one core.
@@ -15,10 +15,10 @@ All commands run one job at a time. A model takes 10 to 30 minutes on one core.
 
 import json
 import math
+import os
 import shutil
 import subprocess
 import sys
-import time
 from pathlib import Path
 from statistics import geometric_mean
 from tempfile import TemporaryDirectory
@@ -37,29 +37,35 @@ MODELS = {
 }
 
 
+def read_cpu_s() -> float:
+    """Return the CPU seconds of all commands that have ended."""
+    times = os.times()
+    return times.children_user + times.children_system
+
+
 def time_command(folder: Path, *arguments: str) -> float:
-    """Run Python in a folder, and return its real seconds. A row that misses its target is no failure."""
-    begin_s = time.perf_counter()
+    """Run Python in a folder, and return its CPU seconds. A row that misses its target is no failure."""
+    begin_s = read_cpu_s()
     done = subprocess.run([sys.executable, *arguments], cwd=folder, capture_output=True, text=True, check=False)
     if done.returncode not in (0, 1) or "Traceback" in done.stderr:
         sys.exit(f"{' '.join(arguments)} has failed:\n{done.stdout}{done.stderr}")
-    return time.perf_counter() - begin_s
+    return read_cpu_s() - begin_s
 
 
 def run_sweep(folder: Path, settings: list[str], name: str) -> float:
-    """Run a sweep into the folder `name`, and return its real seconds."""
+    """Run a sweep into the folder `name`, and return its CPU seconds."""
     place = [f"hydra.sweep.dir={name}", "hydra.sweeper.n_jobs=1"]
     return time_command(folder, str(RUN), "-m", f"--config-dir={STUDY}", *settings, *place)
 
 
 def run_tuning(folder: Path, settings: list[str], seeds: int) -> tuple[dict[str, float], float]:
-    """Return the times to the target of a tuning's rows, and its real seconds."""
+    """Return the times to the target of a tuning's rows, and its CPU seconds."""
     flags = [f"--config-dir={STUDY}", "--json=entries.json", "--jobs=1", f"--seeds={seeds}"]
-    real_s = time_command(folder, "-m", "harness.commands.tune", *flags, *settings)
+    cpu_s = time_command(folder, "-m", "harness.commands.tune", *flags, *settings)
     times_s = {}
     for entry in json.loads((folder / "entries.json").read_text(encoding="utf-8")):
         times_s[f"{entry['algorithm']}:{entry['num_workers']}"] = entry["time_to_target_s"] or math.inf
-    return times_s, real_s
+    return times_s, cpu_s
 
 
 def read_sweep(folder: Path) -> tuple[dict[str, float], float, int]:
@@ -103,6 +109,7 @@ def main() -> None:
     for name in sys.argv[1:] or MODELS:
         with TemporaryDirectory(prefix="twinclock-") as folder:
             figures[name] = measure_model(name, Path(folder))
+        print(name, figures[name], file=sys.stderr)
     print(json.dumps(figures))
 
 
