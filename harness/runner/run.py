@@ -19,7 +19,7 @@ from harness.runner.data_turns import take_turn_to_load
 from harness.runner.evaluate import evaluate_run, make_failed_outcome
 from harness.runner.evaluation.curves import Curves
 from harness.runner.execute import execute_run
-from harness.runner.rates.settling import list_rate_notes, settle_rates_
+from harness.runner.rates.settling import settle_rates_
 from harness.runner.record import Recording, open_recording
 from harness.runner.resume.run_folder import open_run_folder
 from harness.runner.setup import Setup
@@ -57,7 +57,7 @@ def run_config(
         setup = add_own_steps(setup, progress)
         setup = settle_rates_(config, setup, progress, folder.resumes)
         setup = take_target(setup, progress, folder.resumes)
-        setup, info, notes = folder.accept(setup, [*notes, *list_target_notes(setup), *list_rate_notes(setup)])
+        setup, info, notes = folder.accept(setup, [*notes, *list_target_notes(setup)])
 
         with open_recording(setup, info, notes, folder.resumes, screen) as recording:
             outcome = _train_and_record(setup, info, progress, recording, train or train_and_evaluate)  # 3 to 6

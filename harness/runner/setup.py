@@ -57,6 +57,7 @@ class Setup:
         stable_fraction: the fraction of the default learning rate that is stable on the run's data.
         divided_totals: the totals that `${per_worker:...}` divides among the workers, by their settings.
         taken_from: the sequential run from which the target was taken; None if the run has taken none.
+        rated_batch_size: the batch for which a built-in rate holds, if the run has a smaller `problem.minibatch_size`.
         rate_source: who gives the run its learning rate. Until a search has ended, the algorithm has its first guess.
         needs_rate_trials: whether trials search the rate, or find out if stale updates make the user's unstable.
         found_rates: the result of these trials; None if none have run.
@@ -83,6 +84,7 @@ class Setup:
     inherited: Sequence[str] = field(default=(), compare=False, repr=False, kw_only=True)
     divided_totals: Mapping[str, int] = field(default_factory=dict, compare=False, repr=False, kw_only=True)
     taken_from: Learning | None = field(default=None, compare=False, repr=False, kw_only=True)
+    rated_batch_size: int | None = field(default=None, compare=False, repr=False, kw_only=True)
     rate_source: RateSource = field(default="user", compare=False, repr=False, kw_only=True)
     needs_rate_trials: bool = field(default=False, compare=False, repr=False, kw_only=True)
     found_rates: FoundRates | None = field(default=None, compare=False, repr=False, kw_only=True)

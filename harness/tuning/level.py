@@ -1,4 +1,4 @@
-"""Takes a target from sequential training, for a tuning that has none.
+"""Takes a target from sequential training, for a tuning or a searched run that has none.
 
 The target lies nine tenths of the way from the initial value of the metric to the best value that one worker has
 halfway through the budget, at its best learning rate. Each part of that rule has its reason:
@@ -142,7 +142,7 @@ def climb_rates(
         results |= zip(points, (yield trials), strict=True)
         learnings = _select_learnings(results, target, epochs)
         if learnings:
-            best = _find_best_point(learnings, target)
+            best = _find_best_point(learnings, target, start)
             candidates = [best + stride, best - stride]
         elif len(results) > 1 and all(result.is_refused for result in results.values()):
             break
@@ -151,7 +151,7 @@ def climb_rates(
         points = [point for point in candidates if point not in results and abs(point - start) <= FURTHEST][:1]
     if not learnings:
         raise UserError(f"no target was set, and none can be taken, since {_explain_failure(results, target)}")
-    return learnings[_find_best_point(learnings, target)]
+    return learnings[_find_best_point(learnings, target, start)]
 
 
 def _select_learnings(results: dict[int, Result], target: Target, epochs: float) -> dict[int, Learning]:
@@ -166,9 +166,10 @@ def _select_learnings(results: dict[int, Result], target: Target, epochs: float)
     return learnings
 
 
-def _find_best_point(learnings: dict[int, Learning], target: Target) -> int:
-    choose = max if target.rises else min
-    return choose(learnings, key=lambda point: learnings[point].halfway)
+def _find_best_point(learnings: dict[int, Learning], target: Target, start: int) -> int:
+    """Return the point that has got furthest. Of equal ones, take the nearest to `start`."""
+    sign = -1 if target.rises else 1
+    return min(learnings, key=lambda point: (sign * learnings[point].halfway, abs(point - start)))
 
 
 def _explain_failure(results: dict[int, Result], target: Target) -> str:

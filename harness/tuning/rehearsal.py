@@ -10,7 +10,7 @@ from harness.tuning.learning_rate import DOUBLE, SEEDS, BestRate, point_of, rate
 from harness.tuning.trials import RATE, Search, Trial
 
 REHEARSAL = "rehearsal"  # the case of a trial that trains for all its `stop_epochs`, even after the target
-RESERVE = 2.5  # a rehearsal takes this multiple of the epochs that its rate is expected to need
+LENGTH_FACTOR = 2.5  # a rehearsal takes this multiple of the epochs that its rate is expected to need
 HALVINGS = 2  # the most times that the winner's rate is halved
 
 
@@ -30,7 +30,7 @@ def rehearse(winner: BestRate, most_epochs: float, follows_budget: bool) -> Sear
     expected_epochs = winner.epochs
     for halvings in range(HALVINGS + 1):
         rate = rate_at(point_of(winner.rate) - halvings * DOUBLE)
-        epochs = most_epochs if follows_budget else min(most_epochs, RESERVE * expected_epochs)
+        epochs = most_epochs if follows_budget else min(most_epochs, LENGTH_FACTOR * expected_epochs)
         (result,) = yield [Trial(REHEARSAL, ((RATE, rate),), SEEDS[1], epochs)]
         if result.reached:
             return Rehearsed(rate, max(result.epochs, winner.epochs))

@@ -34,6 +34,7 @@ class Result:
         spent_epochs: the epochs that the trial ran; infinite if a longer trial would get no further.
         error: why the trial diverged, failed or was refused, in one sentence.
         is_refused: whether the trial's settings cannot run at all.
+        has_crashed: whether the error is another one than a divergence.
         record: the folder of the trial's record, if it has one.
         is_cut_short: whether the trial reached the target, but was stopped before it could show that it holds it.
         initial, halfway: for a trial without a target, the metric of the initial model, and that halfway through the
@@ -50,6 +51,7 @@ class Result:
     is_cut_short: bool = False
     initial: float | None = None
     halfway: float | None = None
+    has_crashed: bool = False
 
     @property
     def reached(self) -> bool:

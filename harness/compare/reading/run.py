@@ -40,6 +40,7 @@ class Run:
         roles: one of `ROLES` for each setting that varies among the runs that were read together.
         stored: for a baseline that the run in `directory` holds, its entry in `baselines.json`.
         target_reason: for a run without a target, why its table has put one into `summary`, or why it has not.
+        has_searched_target: whether its search for a learning rate has taken its target.
     """
 
     directory: Path
@@ -53,6 +54,7 @@ class Run:
     roles: Mapping[str, str] = field(default_factory=dict, kw_only=True, repr=False)
     stored: Reference | None = field(default=None, kw_only=True, repr=False, compare=False)
     target_reason: str = field(default="", kw_only=True, repr=False)
+    has_searched_target: bool = field(default=False, kw_only=True, repr=False)
 
     @cached_property
     def rows(self) -> list[dict[str, Any]]:

@@ -19,8 +19,11 @@ from harness.compare.reading.settings import read_target
 from harness.compare.reading.unsubmitted import count_unsubmitted
 from harness.compare.reading.versions import number_versions
 from harness.errors import UserError
+from harness.records.canonical import digest
 from harness.records.class_defaults import complete_settings
+from harness.records.metrics import AT_TARGET, retarget
 from harness.records.record import Record
+from harness.runner.found_rates import SEARCHED
 from harness.settings.folders import SWEEP_FILE, TUNING_FILE
 from harness.terminal.commands import typed
 
@@ -52,7 +55,7 @@ def read_runs(paths: Iterable[str | Path]) -> tuple[list[Run], list[Skipped]]:
                 results[directory.resolve()] = Skipped(directory, _explain_absence(directory))
     runs = [result for result in results.values() if isinstance(result, Run)]
     skipped = [result for result in results.values() if isinstance(result, Skipped)]
-    runs = number_versions(complete_runs(runs))
+    runs = number_versions(complete_runs(_drop_differing_targets(runs)))
     return distinguished(assign_roles(runs)), skipped
 
 
@@ -79,7 +82,35 @@ def normalize_run(run: Run) -> Run:
     config = {**run.config.get("settings", {}), **run.config}  # a baseline nests its budget, target and so on
     if run.target.level is not None and "target" in config and read_target(config).level is None:
         config["target"] = config["target"] | {"value": run.target.level}
+        run = replace(run, has_searched_target=SEARCHED in run.manifest)
     return replace(run, manifest={**run.manifest, "config": config})
+
+
+def _drop_differing_targets(runs: Sequence[Run]) -> list[Run]:
+    """Return the runs without the targets that their searches have taken, if these differ for one problem.
+
+    Nobody has asked for these targets, so they must not split a table. The table then chooses one for all its runs.
+    """
+
+    def identify_task(run: Run) -> str:
+        return digest([run.config.get("problem"), run.target.metric])
+
+    levels_by_task: dict[str, set[float | None]] = {}
+    for run in runs:
+        if run.has_searched_target or run.target.level is None:
+            levels_by_task.setdefault(identify_task(run), set()).add(run.target.level)
+    comparable = []
+    for run in runs:
+        differs = run.has_searched_target and len(levels_by_task[identify_task(run)]) > 1
+        comparable.append(_drop_target(run) if differs else run)
+    return comparable
+
+
+def _drop_target(run: Run) -> Run:
+    config = {**run.config, "target": run.config["target"] | {"value": None}}
+    summary = retarget(dict(run.summary), [], replace(run.target, value=None))
+    summary = {key: value for key, value in summary.items() if key not in AT_TARGET}
+    return replace(run, manifest={**run.manifest, "config": config}, summary=summary, has_searched_target=False)
 
 
 def complete_runs(runs: Sequence[Run]) -> list[Run]:

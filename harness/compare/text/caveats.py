@@ -118,7 +118,7 @@ def _doubt_ranking(table: Table) -> Iterator[Doubt]:
 
 def _repeat_with_target(table: Table) -> str:
     """Return the command that repeats a sweep with its table's target; "" if the sweep has had that target."""
-    overrides = list_target_overrides(table.first_run)
+    overrides = list_target_overrides(table.first_run) if table.first_run.has_new_target else []
     is_only_table = len(table.rows) == len(table.all_rows)  # other tables have other targets
     return repeat_sweep(table.runs, overrides) if overrides and is_only_table else ""
 

@@ -44,7 +44,7 @@ def command(cell: Cell, settings: Sequence[str], seeds: Sequence[int] = ()) -> s
 
 def list_target_overrides(run: Run) -> list[str]:
     """Return the overrides that give a run's command the target of its table; [] if it has that target."""
-    if not run.has_new_target:
+    if not (run.has_new_target or run.has_searched_target):  # with another budget, a search would take another target
         return []
     target = run.target
     return [f"target.metric={target.metric}", f"target.value={target.level}", f"target.mode={target.mode}"]

@@ -105,7 +105,10 @@ def _apply_recipe(sequential: SGD, setup: Setup) -> SGD:
     elif type(sequential.optimizer) is not PlainSGD:
         return sequential  # the run has another kind of optimizer, for which the recipe's rate was not measured
     size = recipe.batch_size or setup.undivided_minibatch_size
-    return replace(sequential, learning_rate=recipe.learning_rate, batch_size=size, optimizer=optimizer)
+    rate = recipe.learning_rate
+    if setup.rated_batch_size:
+        rate = float(f"{recipe.find_rate(size, setup.rated_batch_size):.3g}")
+    return replace(sequential, learning_rate=rate, batch_size=size, optimizer=optimizer)
 
 
 def _count_micro_batches(setup: Setup) -> int:

@@ -28,6 +28,7 @@ from harness.runner.baselines.trials import compute_step_epochs, use_whole_budge
 from harness.runner.baselines.tuned import make_baseline_with, make_origin, run_baseline_search
 from harness.runner.identity import identify_problem
 from harness.runner.setup import Setup
+from harness.settings.defaults import REPLACES
 from harness.settings.folders import shown
 from harness.terminal.progress import Progress
 from harness.tuning.learning_rate import SEEDS
@@ -68,8 +69,10 @@ def list_target_notes(setup: Setup) -> list[str]:
     if setup.taken_from is None:
         return []
     reason = setup.taken_from.explain(setup.settings.target)
-    taker = "baseline=tuned" if setup.settings.baseline == "tuned" else "the run"
-    return [f"no target was set, so {taker} takes one: {reason}"]
+    if setup.settings.baseline == "tuned":
+        return [f"no target was set, so baseline=tuned takes one: {reason}"]
+    override, _, place = reason.partition(" ")
+    return [f"{override}{REPLACES}it {place}"]
 
 
 def count_budget_epochs(setup: Setup) -> float:

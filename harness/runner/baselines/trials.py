@@ -8,7 +8,7 @@ from rich.console import Console
 
 from harness.budget import USUAL_EPOCHS, USUAL_OBSERVATIONS, Budget
 from harness.environment.hidden import scrubbed
-from harness.errors import TwinclockError, UserError, require
+from harness.errors import Diverged, TwinclockError, UserError, require
 from harness.records.outcome import Outcome
 from harness.runner.checks.budget import why_length_matters, why_no_early_end
 from harness.runner.execute import execute_setup
@@ -105,7 +105,8 @@ def score_trial(setup: Setup, outcome: Outcome) -> Result:
         rule += f" (set target.mode={'min if it should fall' if target.rises else 'max if it should rise'})"
         require(summary["stat/epochs_to_target"] > 0, target.setting, rule, target.level)
     if failure is not None:
-        return Result(error=scrubbed(str(failure)), is_refused=isinstance(failure, UserError))
+        has_crashed = not isinstance(failure, Diverged)
+        return Result(error=scrubbed(str(failure)), is_refused=isinstance(failure, UserError), has_crashed=has_crashed)
     if target.level is None:
         return _score_learning(outcome, target)
     is_confirmed = target.is_confirmed(outcome.rows[0], outcome.probes)  # later evaluations cannot move the crossing

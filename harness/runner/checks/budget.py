@@ -45,8 +45,9 @@ def check_early_end(setup: Setup, obstacle: str) -> None:
     """Refuse a budget that may end a run early, if it lacks its target or if `obstacle` gives a reason against it."""
     target = setup.settings.target
     setting = _name_early_end(setup)
-    if setup.settings.budget.until_target and (target.level is None or target.resolution is None):
-        lacking = target.setting if target.level is None else "target.resolution"
+    lacks_level = target.level is None and setup.rate_source != "search"  # a search takes a target
+    if setup.settings.budget.until_target and (lacks_level or target.resolution is None):
+        lacking = target.setting if lacks_level else "target.resolution"
         raise UserError(f"{setting} needs {lacking}, which is null: set it, or use budget.epochs")
     if obstacle:
         raise UserError(f"{setting} cannot be set, since {obstacle}: use budget.epochs or budget.steps")

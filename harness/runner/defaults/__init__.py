@@ -54,7 +54,7 @@ RULES: tuple[Rule, ...] = (
     optimizer.choose_optimizer_,
     rate_source.name_rate_source_,
     rate.choose_rate_,
-    rate_source.hide_first_guess_,
+    rate_source.mark_searched_rate_,
     epochs.choose_epochs_,
     first_run.end_at_target_,
     sibling.take_siblings_training_,

@@ -44,6 +44,7 @@ def choose_rate_(defaults: Defaults, setup: Setup, doubts_rate: Doubt = is_unmea
     """Replace the default of `algorithm.learning_rate`. `doubts_rate` decides whether plain SGD needs trial steps."""
     if setup.algorithm.compared_with == "nothing":
         return setup
+    setup = replace(setup, rated_batch_size=_find_rated_batch(defaults, setup))
     hinted = _find_users_hint(defaults, setup)
     if hinted and _gives_way_to_hint(defaults):
         return replace_setting_(defaults, setup, RATE, hinted, "problem.training_hints gives it for the optimizer")
@@ -63,6 +64,14 @@ def choose_rate_(defaults: Defaults, setup: Setup, doubts_rate: Doubt = is_unmea
     return setup
 
 
+def _find_rated_batch(defaults: Defaults, setup: Setup) -> int | None:
+    """Return the batch size that our rate was measured for, if `timed_as` or the user has lowered the problem's."""
+    our_size = defaults.find_our_value("problem.minibatch_size")
+    has_our_rate = defaults.has(SGD_RATE) and not defaults.is_chosen("problem.recipe.learning_rate")
+    is_lowered = isinstance(our_size, int) and setup.undivided_minibatch_size < our_size
+    return our_size if has_our_rate and is_lowered else None
+
+
 def has_users_hint(defaults: Defaults, setup: Setup) -> bool:
     """Return whether the user's `training_hints` give the run its rate."""
     return bool(_find_users_hint(defaults, setup)) and _gives_way_to_hint(defaults)
@@ -76,7 +85,7 @@ def find_sequential_rate(defaults: Defaults, setup: Setup, batch_size: int) -> f
     rate = problem.minibatch_learning_rate
     if recipe := find_any_recipe(setup):
         exponent = recipe.exponent if type(build_recipe_optimizer(setup)) is PlainSGD else 1.0
-        rate *= recipe.compare_steps(batch_size, setup.undivided_minibatch_size) ** exponent
+        rate *= recipe.compare_steps(batch_size, setup.rated_batch_size or setup.undivided_minibatch_size) ** exponent
     is_kernel_baseline = setup.hardware.runs_kernels and problem.kernel is not None  # it has the rate of samples
     if not is_kernel_baseline and setup.rate_source != "search" and is_unmeasured(setup):
         rate = find_stable_rate(defaults, setup, rate, batch_size)
@@ -169,13 +178,13 @@ def _scale_rate_(
     if batch < global_batch:
         reason += f", of which neighbours average about {batch}"
     if has_recipes_optimizer:
-        rate = recipe.find_rate(batch, problem.minibatch_size)
+        rate = recipe.find_rate(batch, setup.rated_batch_size or problem.minibatch_size)
         highest = _find_highest_rate(setup, recipe, updates)
         if highest < rate:
             rate = highest
             reason = "the problem's recipe limits the rate of local steps"
     else:
-        rate *= recipe.compare_steps(batch, problem.minibatch_size)
+        rate *= recipe.compare_steps(batch, setup.rated_batch_size or problem.minibatch_size)
     if needs_trial:
         stable = find_stable_rate(defaults, setup, rate, batch, algorithm)
         if stable < rate:

@@ -2,10 +2,11 @@
 
 from dataclasses import replace
 
+from algorithms.parts.optimizers.built_in import PlainSGD
 from harness.problems.hints import get_hints
 from harness.runner.defaults.keys import BATCH_RATE, RATE, SAMPLE_RATE, SGD_RATE, is_referred_to
 from harness.runner.defaults.rate import count_stale_updates, has_users_hint, keeps_sample_rate
-from harness.runner.defaults.recipe import find_any_recipe, has_native_kernel
+from harness.runner.defaults.recipe import build_recipe_optimizer, find_any_recipe, has_native_kernel, is_same_kind
 from harness.runner.setup import Setup
 from harness.settings.defaults import Defaults, written
 
@@ -21,10 +22,10 @@ def name_rate_source_(defaults: Defaults, setup: Setup) -> Setup:
         return replace(setup, rate_source="user", needs_rate_trials=may_change and is_stale)
     if may_change and not _has_measured_rates(setup):
         return replace(setup, rate_source="search", needs_rate_trials=True)
-    return replace(setup, rate_source="problem")
+    return replace(setup, rate_source="user" if _has_unrated_optimizer(defaults, setup) else "problem")
 
 
-def hide_first_guess_(defaults: Defaults, setup: Setup) -> Setup:
+def mark_searched_rate_(defaults: Defaults, setup: Setup) -> Setup:
     """Mark a rate that will be searched as a replaced default, without a note that names the first guess."""
     if setup.rate_source == "search":
         defaults.notes[RATE] = ""
@@ -47,6 +48,15 @@ def _has_users_problem_rate(defaults: Defaults, setup: Setup) -> bool:
         if takes_single_samples or keeps_sample_rate(defaults):
             return not defaults.has("problem.learning_rate")
     return not defaults.has(SGD_RATE)
+
+
+def _has_unrated_optimizer(defaults: Defaults, setup: Setup) -> bool:
+    """Return whether the user has chosen an optimizer for which the problem has no rate."""
+    optimizer = setup.algorithm.known_settings.optimizer
+    if optimizer is None or type(optimizer) is PlainSGD or defaults.has_usual_optimizer():
+        return False
+    is_hinted = get_hints(setup.problem).find_rate(type(optimizer).__name__) is not None
+    return not (is_hinted or is_same_kind(optimizer, build_recipe_optimizer(setup)))
 
 
 def _has_measured_rates(setup: Setup) -> bool:

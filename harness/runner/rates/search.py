@@ -14,7 +14,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from harness.budget import USUAL_OBSERVATIONS, Budget
-from harness.errors import UserError
 from harness.runner.baselines import size
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.baselines.taken_target import count_budget_epochs
@@ -36,7 +35,7 @@ from harness.tuning.rehearsal import rehearse
 from harness.tuning.stale_rate import lower_unstable_rate
 from harness.tuning.trials import Search
 
-RESERVE = 2.0  # a default budget is at least this multiple of the winner's epochs, since the run has another seed
+BUDGET_FACTOR = 2.0  # a default budget is at least this multiple of the winner's epochs, since the run has another seed
 BASELINE_ROOM = 4.0  # the baseline's trials take at most this multiple of a default budget
 LONGER_SCHEDULES = 3  # the most times that a default budget is doubled, if the schedule follows it
 BRIEF_TRIALS = 4  # the most trials for each rate of a large or slow model
@@ -67,7 +66,7 @@ class _Taken:
 
 
 class RunSearch:
-    """The searches of one checked run."""
+    """The searches of one checked run. Each raises `SearchFailed` if its trials crash, or learn nothing."""
 
     def __init__(self, setup: Setup, progress: Progress) -> None:
         self._setup = setup
@@ -79,11 +78,11 @@ class RunSearch:
         self._has_default_budget = EPOCHS in setup.suited or not setup.settings.budget.limits_samples
 
     def find_learning(self) -> Learning | None:
-        """Return the sequential run that gives the target; None for a large or slow model, or if nothing is learnt."""
+        """Return the sequential run that gives the target; None for a large or slow model."""
 
         def search() -> _Taken:
             begin = partial(find_best_learning, "", *self._list_learning_arguments(self._setup.settings.target))
-            with suppress(NoTrials, UserError):
+            with suppress(NoTrials):
                 return _Taken(vars(self._baseline_trials.run(begin, "taking a target from sequential training")))
             return _Taken(None)
 
@@ -131,7 +130,7 @@ class RunSearch:
         label = "searching the baseline's learning rate"
         rate = self._baseline.algorithm.learning_rate
         if target.level is not None:
-            with suppress(NoTrials, UserError):
+            with suppress(NoTrials):
                 rough = trials.run(partial(find_rough_learning, "", *self._list_learning_arguments(target)), label)
                 room = BASELINE_ROOM if self._has_default_budget else 1.0
                 return _race(trials, label, target, rough.rate, self._baseline_epochs, room * self._baseline_epochs)
@@ -175,19 +174,19 @@ def _race(
         if not best.first.reached:
             return RaceWinner(best.rate if best.first.left < 1 else rate)
         safe = yield from rehearse(best, longest, follows_budget)
-        budget_epochs = setup.epochs if follows_budget else float(math.ceil(RESERVE * safe.epochs))
+        budget_epochs = setup.epochs if follows_budget else float(math.ceil(BUDGET_FACTOR * safe.epochs))
         return RaceWinner(safe.rate, budget_epochs, safe.epochs)
 
     return trials.run(search, label, target.level)
 
 
 def _try_briefly(trials: Trials, label: str, target: Target, rate: float) -> RaceWinner:
-    """Return the best rate of a few short trials; `rate` itself if none of them learns."""
+    """Return the best rate of a few short trials; `rate` itself if no machine can run them."""
     setup = trials.setup
     step_epochs = compute_step_epochs(setup)
     epochs = min(_count_short_steps(setup) * step_epochs, max(BRIEF_FRAC * setup.epochs, size.FEW_STEPS * step_epochs))
     search = climb_rates("", target, [point_of(rate)], min(epochs, setup.epochs), COARSE, BRIEF_TRIALS)
-    with suppress(NoTrials, UserError):
+    with suppress(NoTrials):
         rate = trials.run_briefly(search, label).rate
     return RaceWinner(rate, is_brief=True)
 

@@ -14,12 +14,15 @@ from harness.environment.claims import claim
 from harness.errors import UserError
 from harness.records.index import key
 from harness.records.record import Record
+from harness.runner.baselines.setups import FOUND
 from harness.runner.baselines.taken_target import find_shared_learning, set_target
 from harness.runner.building.components import build_tracking
+from harness.runner.checks.budget import check_early_end
 from harness.runner.defaults.keys import EPOCHS, RATE
 from harness.runner.found_rates import SEARCHED, FoundRates
 from harness.runner.rates.kept import write_fields
 from harness.runner.rates.search import RunSearch
+from harness.runner.rates.trials import SearchFailed
 from harness.runner.setup import Setup
 from harness.settings.arguments import read_setting_key
 from harness.settings.folders import shown
@@ -37,9 +40,16 @@ def settle_rates_(config: DictConfig, setup: Setup, progress: Progress, resumes:
         return _restore_rates(setup)
     if not setup.needs_rate_trials:
         return setup
-    found, learning = _find_for_row(config, setup, progress)
+    try:
+        found, learning = _find_for_row(config, setup, progress)
+    except SearchFailed as failure:  # the run reports a fault of its own, and the next command searches again
+        progress.say(f"note: {RATE}={setup.algorithm.learning_rate:g} stays, since the trials have failed: {failure}")
+        return _check_early_end(replace(setup, rate_source="user"))
     if learning is not None:
         setup = set_target(setup, learning)
+    if line := _describe_rates(setup, found):
+        progress.say(f"note: {line}")
+    setup = _check_early_end(setup)
     budget = setup.settings.budget
     if found.epochs is not None:
         budget = replace(budget, epochs=found.epochs)
@@ -53,20 +63,22 @@ def settle_rates_(config: DictConfig, setup: Setup, progress: Progress, resumes:
     return replace(setup, tracking=build_tracking(config)) if has_stale_tracking else setup
 
 
-def list_rate_notes(setup: Setup) -> list[str]:
-    """Return the line that says which rate the trials have found; [] if the run has the rate that it was given."""
-    found = setup.found_rates
-    if found is None:
-        return []
+def _check_early_end(setup: Setup) -> Setup:
+    """Refuse a run that is to end at its target, if its search has taken none."""
+    check_early_end(replace(setup, rate_source="user"), obstacle="")
+    return setup
+
+
+def _describe_rates(setup: Setup, found: FoundRates) -> str:
+    """Return the line that says which rate the trials have found; "" if the run has the rate that it was given."""
     rate = f"{RATE}={found.rate:g}"
     if setup.rate_source != "search":
         unstable = f"{rate}, since stale updates make your rate of {found.baseline_rate:g} unstable"
-        return [unstable] if found.rate != found.baseline_rate else []
-    trials = "a few short trials" if found.is_brief else "trials"
-    note = f"{trials} have found {rate}"
-    if setup.settings.baseline in ("auto", "fresh", "full"):
-        note += f", and {found.baseline_rate:g} for the baseline"
-    return [note]
+        return unstable if found.rate != found.baseline_rate else ""
+    if found.is_brief:
+        return f"{rate} was the best in a few short trials"
+    of_baseline = f", and {found.baseline_rate:g} for the baseline" if setup.settings.baseline in FOUND else ""
+    return f"{rate} was the best in trials{of_baseline}"
 
 
 def _restore_rates(setup: Setup) -> Setup:

@@ -41,7 +41,11 @@ RESOLUTION = 0.1  # the `target.resolution` of trials
 
 
 class NoTrials(Exception):
-    """Ends a search whose trials are too slow, or cannot run, on every machine."""
+    """Ends a search whose trials are too slow on every machine, or that has no machine."""
+
+
+class SearchFailed(Exception):
+    """Ends a search whose trials crash, or learn nothing. It has no result that could be kept."""
 
 
 class Trials:
@@ -63,17 +67,24 @@ class Trials:
 
         Raises:
             NoTrials: if the model is large or slow.
+            SearchFailed: if the trials fail on the last machine.
         """
         for number in range(0 if self.setup.problem.is_large else len(self._machines)):
-            with suppress(TooLong, NoTrials):
+            try:
                 return self._drive(begin(), label, number, level, is_paced=True)
+            except TooLong:
+                continue
+            except SearchFailed:
+                if number + 1 == len(self._machines):
+                    raise
         raise NoTrials
 
     def run_briefly[Found](self, search: Search[Found], label: str) -> Found:
-        """Return what a search of a few short trials without a target finds on the fastest machine.
+        """Return what a search of a few short trials without a target finds, on the GPU if the run has one.
 
         Raises:
             NoTrials: if no machine can run them.
+            SearchFailed: if they fail.
         """
         if not self._machines:
             raise NoTrials
@@ -93,11 +104,11 @@ class Trials:
     def _drive[Found](
         self, search: Search[Found], label: str, number: int, level: float | None, is_paced: bool
     ) -> Found:
-        """Run a search on the machine with a number. It ends if its first trials fail, and another machine is left."""
+        """Run a search on one machine. It fails if its lowest rate crashes, since a high one may only have diverged."""
         machine = self._machines[number]
         target = replace(machine.settings.target, loss=None, value=level, resolution=RESOLUTION)
         machine = replace(machine, settings=replace(machine.settings, target=target))
-        results: list[Result] = []
+        result_by_rate: dict[float, Result] = {}
         trained = [0]  # the samples of each trial so far
         with self._progress.phase(label, None, of="samples in trials", rate="") as update:
 
@@ -108,6 +119,7 @@ class Trials:
                     pace(samples)
 
             def run_all(trials: Sequence[Trial]) -> list[Result]:
+                results = []
                 for trial in trials:
                     key = number, trial, level
                     if key not in self._results:
@@ -115,15 +127,23 @@ class Trials:
                         pace = Pace(self._paced_samples) if is_paced else None
                         self._results[key] = _run_trial(machine, trial, partial(watch, pace))
                     results.append(self._results[key])
-                if number + 1 < len(self._machines) and all(result.is_refused for result in results):
-                    raise NoTrials
-                return results[-len(trials) :]
+                    result_by_rate[dict(trial.settings)[RATE]] = self._results[key]
+                if len(result_by_rate) > 2 and all(result.has_crashed for result in result_by_rate.values()):
+                    raise SearchFailed(results[0].error)
+                return results
 
-            return driven(search, run_all)
+            try:
+                found = driven(search, run_all)
+            except UserError as error:
+                raise SearchFailed("no rate has improved the initial model") from error
+        lowest = result_by_rate[min(result_by_rate)]
+        if lowest.has_crashed:
+            raise SearchFailed(lowest.error)
+        return found
 
 
 def _run_trial(machine: Setup, trial: Trial, watch: Callable[[int], None]) -> Result:
-    """Run one trial. An error in the user's code counts as a refusal, and the run itself then reports it."""
+    """Run one trial. An error in the user's code is in its result, and the run itself then reports it."""
     setup = replace(machine, algorithm=replace(machine.algorithm, learning_rate=dict(trial.settings)[RATE]))
     try:
         if trial.case == REHEARSAL:
@@ -135,7 +155,7 @@ def _run_trial(machine: Setup, trial: Trial, watch: Callable[[int], None]) -> Re
             setup = replace(setup, settings=replace(setup.settings, budget=Budget(2 * trial.stop_epochs, 1)))
         return try_setup(setup, trial.seed, trial.stop_epochs, watch)
     except Exception as error:
-        return Result(error=scrubbed(str(error)), is_refused=True)
+        return Result(error=scrubbed(str(error)), is_refused=True, has_crashed=True)
 
 
 def _check_simulation(setup: Setup) -> list[Setup]:

@@ -4,16 +4,19 @@ import json
 import shutil
 
 import pytest
-from commands import command
-from composed import setup
+from commands import command, module
+from composed import setup, unchecked
 
 from harness.records.baselines import read_baselines
 from harness.runner.baselines import size
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.rates import trials
 from harness.runner.rates.search import BRIEF_TRIALS, RunSearch
+from harness.target import Target
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
+from harness.tuning.level import find_best_learning
+from harness.tuning.trials import Result, driven
 
 CODE = """
 import torch
@@ -32,6 +35,18 @@ def dataset(seed=0):
 def net():
     return nn.Linear(8, 3)
 """
+LOGGING_NET = """
+class net(nn.Linear):
+    def __init__(self):
+        super().__init__(8, 3)
+        self.steps = 0
+
+    def forward(self, inputs):
+        self.steps += self.training
+        if self.steps == 12:
+            open("/".join(["logs", "steps.txt"]), "a").close()
+        return super().forward(inputs)
+"""
 OPTION = """
 defaults: [custom, _self_]
 model: {_target_: rated.net}
@@ -39,7 +54,7 @@ dataset: {_target_: rated.dataset, seed: 0}
 loss: {_target_: torch.nn.CrossEntropyLoss}
 """
 CLUSTER = "hardware=sim_ethernet hardware/compute=fixed"
-SEARCHED = "trials have found algorithm.learning_rate="
+SEARCHED = " was the best in trials"
 
 
 @pytest.fixture
@@ -76,7 +91,7 @@ def test_a_run_finds_its_rate_and_target_and_other_seeds_and_machines_search_not
     printed = train(study, f"algorithm=all_reduce {CLUSTER} hardware.num_workers=4 hydra.run.dir=first")
     manifest, summary = read(study / "first")
     rate = get_rate(study / "first")
-    assert printed.count(SEARCHED) == 1 and f"{SEARCHED}{rate:g}" in printed
+    assert printed.count(SEARCHED) == 1 and f"algorithm.learning_rate={rate:g}{SEARCHED}" in printed
     assert rate >= 1  # the inputs are small, so the first guess of 0.1 is far too low
     assert summary["target/reached"] and summary["run/rate_source"] == "search"
     assert summary.keys() >= {"stat/efficiency_ratio", "speedup/time_to_target"}
@@ -151,6 +166,47 @@ def test_a_server_lowers_an_unstable_rate_of_the_user_and_its_baseline_keeps_it(
     _, summary = read(study / "run")
     assert get_rate(study / "run") < 16 and "stale updates make your rate of 16 unstable" in printed
     assert "learning_rate=16" in read_baseline_name(study / "run") and summary["run/rate_source"] == "user"
+
+
+@pytest.mark.slow
+def test_a_search_whose_trials_crash_is_not_kept(study):
+    (study / "study/rated.py").write_text(CODE + LOGGING_NET)
+    settings = f"algorithm=all_reduce {CLUSTER} hardware.num_workers=2 baseline=none"
+    done = command("--config-dir=study", "problem=mine", "tracking=files", *settings.split(), cwd=study)
+    assert done.returncode and "the trials have failed" in done.stdout + done.stderr
+    assert not list_searches(study)
+    (study / "logs").mkdir()
+    train(study, f"{settings} hydra.run.dir=run")
+    assert get_rate(study / "run") >= 1 and "target/value" in read(study / "run")[1]
+
+
+@pytest.mark.slow
+def test_separate_runs_whose_searches_took_other_targets_are_ranked_together(study):
+    settings = f"algorithm=all_reduce {CLUSTER} hardware.num_workers=2"
+    train(study, f"{settings} budget.until_target=true hydra.run.dir=long")
+    train(study, f"{settings} algorithm/optimizer=adam budget.epochs=4 hydra.run.dir=short")
+    assert read(study / "long")[1]["target/value"] != read(study / "short")[1]["target/value"]
+    done = module("harness.commands.compare", "long", "short", "--json=table.json", cwd=study)
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.count("ranking of") == 1
+    assert len({row["target"] for row in json.loads((study / "table.json").read_text())}) == 1
+
+
+def test_a_scheduler_with_its_own_rate_leaves_the_rate_near_its_first_guess():
+    search = find_best_learning("", Target(None), 0.1, 10.0)
+    assert driven(search, lambda trials: [Result(initial=2.0, halfway=1.0)] * len(trials)).rate == 0.0625
+
+
+@pytest.mark.parametrize("smaller", ["timed_as=transformer_8b", "problem.minibatch_size=1"])
+def test_a_built_in_rate_is_scaled_from_the_batch_that_it_was_measured_for(smaller):
+    run = unchecked("problem=mnist1d", "algorithm=fsdp", "hardware=sim_dgx", "hardware.num_workers=16", smaller)
+    assert run.algorithm.learning_rate == pytest.approx(0.055 * (1 + 200 / 96) / (1 + 200 / 16), rel=0.01)
+    assert make_baseline(run).algorithm.learning_rate < run.algorithm.learning_rate
+
+
+def test_a_guess_for_an_optimizer_is_not_called_the_problems_rate():
+    run = unchecked("problem=digits_mlp", "algorithm=ddp", "algorithm/optimizer=adagrad", "hardware=sim_ethernet")
+    assert (run.rate_source, run.needs_rate_trials) == ("user", False)
 
 
 @pytest.fixture
