@@ -95,7 +95,7 @@ class RunSearch:
         of_baseline = search_once(self._name("baseline"), baseline, RaceWinner, partial(self._search_baseline, target))
         run = _set_target(_set_epochs(self._setup, count_budget_epochs(self._setup)), target)
         of_run = of_baseline
-        if run.algorithm != baseline.algorithm:
+        if run.algorithm != baseline.algorithm or of_baseline.is_brief:
             of_run = search_once(self._name("run"), run, RaceWinner, partial(self._search_run, run, of_baseline))
         found = FoundRates(of_run.rate, of_baseline.rate, is_brief=of_run.is_brief)
         if EPOCHS not in self._setup.suited:
@@ -134,8 +134,8 @@ class RunSearch:
                 rough = trials.run(partial(find_rough_learning, "", *self._list_learning_arguments(target)), label)
                 room = BASELINE_ROOM if self._has_default_budget else 1.0
                 return _race(trials, label, target, rough.rate, self._baseline_epochs, room * self._baseline_epochs)
-        gives_only_throughput = self._setup.problem.is_large and size.may_be_shortened(self._setup)
-        if gives_only_throughput or size.why_no_room(self._baseline):
+        may_need_no_rate = size.may_be_shortened(self._setup) or self._setup.settings.baseline == "none"
+        if (self._setup.problem.is_large and may_need_no_rate) or size.why_no_room(self._baseline):
             return RaceWinner(rate, is_brief=True)
         return _try_briefly(trials, label, target, rate)
 
