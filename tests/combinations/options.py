@@ -33,8 +33,16 @@ TINY = {  # Each has about 50 training samples, and `train/loss` covers all of t
     "cnn": IMAGES | {"channels": 2, "hidden": 12, "minibatch_learning_rate": 0.05},
     "resnet20": IMAGES | {"channels": 2, "blocks": 1, "groups": 2, "minibatch_learning_rate": 0.05},
     "transformer": {"synthetic_characters": 480, "width": 16, "hidden": 16, "context": 8, "heads": 4},
-    "table": {"path": INPUTS / "table.csv", "label": "kind", "user": "owner", "hidden_sizes": "[12,12,12]"},
+    # A searched rate depends on the target, which a draw's twin changes. So these problems give their rates.
+    "table": {
+        "path": INPUTS / "table.csv",
+        "label": "kind",
+        "user": "owner",
+        "hidden_sizes": "[12,12,12]",
+        "minibatch_learning_rate": 0.05,
+    },
     "custom": {
+        "minibatch_learning_rate": 0.1,
         "model": f"{{_target_:{OWN}.build_nested}}",
         "dataset": f"{{_target_:{OWN}.make_dataset}}",
         "loss": "{_target_:torch.nn.CrossEntropyLoss}",

@@ -20,13 +20,14 @@ from harness.settings.arguments import is_override
 from harness.terminal.calls import TWIN, find_changes
 from harness.terminal.caveats import Caveat, store_caveats_
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
+from harness.terminal.speedup import RATE_SOURCE
 
 
 def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: References | None) -> None:
     """Add to a run's summary how accurate a simulation is, why the run was slow, and which commands to try next."""
     summary = outcome.summary
     if setup.algorithm.compared_with == "sgd" and "train/loss" in summary:
-        summary["run/rate_source"] = setup.rate_source
+        summary[RATE_SOURCE] = setup.rate_source
     is_timed_as_itself = setup.timed_as is None  # `timed_as` would charge the step times of a larger model
     if info.kind == "simulated" and "perf/time_per_epoch_s" in summary and is_timed_as_itself:
         algorithm, hardware, problem, *_ = info.tags

@@ -35,10 +35,10 @@ def make_baseline(setup: Setup) -> Setup:
     if setup.budget_recipe is not None:
         batch_size = baseline.algorithm.count_batch_samples(setup.problem)
         epochs = min(epochs, count_recipe_epochs(setup.budget_recipe, batch_size, setup.undivided_minibatch_size))
-    if found := setup.found_rates:
-        baseline = replace(baseline, algorithm=replace(baseline.algorithm, learning_rate=found.baseline_rate))
-        if found.baseline_epochs and not setup.settings.budget.may_end_early:
-            epochs = found.baseline_epochs
+    if rates := setup.found_rates:
+        baseline = replace(baseline, algorithm=replace(baseline.algorithm, learning_rate=rates.baseline_rate))
+        if rates.baseline_epochs and not setup.settings.budget.may_end_early:
+            epochs = rates.baseline_epochs
     budget = replace(baseline.settings.budget, epochs=epochs)
     return replace(baseline, settings=replace(baseline.settings, budget=budget))
 

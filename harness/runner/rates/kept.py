@@ -40,12 +40,12 @@ def search_once[Found](name: str, setup: Setup, kind: type[Found], search: Calla
         if not origin.dependencies.changed(record):
             with suppress(OSError, TypeError, ValueError):  # the search is new, or its file is damaged
                 return kind(**json.loads((folder / FILE).read_text(encoding="utf-8")))
-        found = search()
+        result = search()
         with explain_unwritable(folder):
             folder.mkdir(parents=True, exist_ok=True)
-        write_fields(folder / FILE, vars(found))
+        write_fields(folder / FILE, vars(result))
         origin.dependencies.write(record)
-        return found
+        return result
 
 
 def write_fields(file: Path, fields: dict[str, Any]) -> None:

@@ -97,11 +97,11 @@ class RunSearch:
         of_run = of_baseline
         if run.algorithm != baseline.algorithm or of_baseline.is_brief:
             of_run = search_once(self._name("run"), run, RaceWinner, partial(self._search_run, run, of_baseline))
-        found = FoundRates(of_run.rate, of_baseline.rate, is_brief=of_run.is_brief)
+        rates = FoundRates(of_run.rate, of_baseline.rate, is_brief=of_run.is_brief)
         if EPOCHS not in self._setup.suited:
-            return found
+            return rates
         baseline_epochs = max(self._baseline_epochs, of_baseline.budget_epochs)
-        return replace(found, epochs=max(run.epochs, of_run.budget_epochs), baseline_epochs=baseline_epochs)
+        return replace(rates, epochs=max(run.epochs, of_run.budget_epochs), baseline_epochs=baseline_epochs)
 
     def lower_rate(self) -> FoundRates:
         """Return the user's rate for the baseline. The run's is lower if stale updates make that rate unstable."""

@@ -41,24 +41,24 @@ def settle_rates_(config: DictConfig, setup: Setup, progress: Progress, resumes:
     if not setup.needs_rate_trials:
         return setup
     try:
-        found, learning = _find_for_row(config, setup, progress)
+        rates, learning = _find_for_row(config, setup, progress)
     except SearchFailed as failure:  # the run reports a fault of its own, and the next command searches again
         progress.say(f"note: {RATE}={setup.algorithm.learning_rate:g} stays, since the trials have failed: {failure}")
         return _check_early_end(replace(setup, rate_source="user"))
     if learning is not None:
         setup = set_target(setup, learning)
-    if line := _describe_rates(setup, found):
+    if line := _describe_rates(setup, rates):
         progress.say(f"note: {line}")
     setup = _check_early_end(setup)
     budget = setup.settings.budget
-    if found.epochs is not None:
-        budget = replace(budget, epochs=found.epochs)
-        OmegaConf.update(config, EPOCHS, found.epochs)
-    if found.rate != setup.algorithm.learning_rate:
-        OmegaConf.update(config, RATE, found.rate)
+    if rates.epochs is not None:
+        budget = replace(budget, epochs=rates.epochs)
+        OmegaConf.update(config, EPOCHS, rates.epochs)
+    if rates.rate != setup.algorithm.learning_rate:
+        OmegaConf.update(config, RATE, rates.rate)
         setup = replace(setup, suited={**setup.suited, RATE: ""})
-    algorithm = replace(setup.algorithm, learning_rate=found.rate)
-    setup = replace(setup, algorithm=algorithm, settings=replace(setup.settings, budget=budget), found_rates=found)
+    algorithm = replace(setup.algorithm, learning_rate=rates.rate)
+    setup = replace(setup, algorithm=algorithm, settings=replace(setup.settings, budget=budget), found_rates=rates)
     has_stale_tracking = any(f"${{{name}}}" in str(config.tracking) for name in (RATE, EPOCHS))
     return replace(setup, tracking=build_tracking(config)) if has_stale_tracking else setup
 
@@ -69,15 +69,15 @@ def _check_early_end(setup: Setup) -> Setup:
     return setup
 
 
-def _describe_rates(setup: Setup, found: FoundRates) -> str:
+def _describe_rates(setup: Setup, rates: FoundRates) -> str:
     """Return the line that says which rate the trials have found; "" if the run has the rate that it was given."""
-    rate = f"{RATE}={found.rate:g}"
+    rate = f"{RATE}={rates.rate:g}"
     if setup.rate_source != "search":
-        unstable = f"{rate}, since stale updates make your rate of {found.baseline_rate:g} unstable"
-        return unstable if found.rate != found.baseline_rate else ""
-    if found.is_brief:
+        unstable = f"{rate}, since stale updates make your rate of {rates.baseline_rate:g} unstable"
+        return unstable if rates.rate != rates.baseline_rate else ""
+    if rates.is_brief:
         return f"{rate} was the best in a few short trials"
-    of_baseline = f", and {found.baseline_rate:g} for the baseline" if setup.settings.baseline in FOUND else ""
+    of_baseline = f", and {rates.baseline_rate:g} for the baseline" if setup.settings.baseline in FOUND else ""
     return f"{rate} was the best in trials{of_baseline}"
 
 
@@ -97,9 +97,9 @@ def _find_for_row(config: DictConfig, setup: Setup, progress: Progress) -> tuple
     with claim(str(file)):  # a lock, since another seed may be searching now
         if file.exists():
             return _read_row(file)
-        found, learning = _search(config, setup, progress)
-        write_fields(file, {SEARCHED: vars(found), "learning": learning and vars(learning)})
-        return found, learning
+        rates, learning = _search(config, setup, progress)
+        write_fields(file, {SEARCHED: vars(rates), "learning": learning and vars(learning)})
+        return rates, learning
 
 
 def _read_row(file: Path) -> tuple[FoundRates, Learning | None]:

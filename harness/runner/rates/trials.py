@@ -133,13 +133,13 @@ class Trials:
                 return results
 
             try:
-                found = driven(search, run_all)
+                outcome = driven(search, run_all)
             except UserError as error:
                 raise SearchFailed("no rate has improved the initial model") from error
         lowest = result_by_rate[min(result_by_rate)]
         if lowest.has_crashed:
             raise SearchFailed(lowest.error)
-        return found
+        return outcome
 
 
 def _run_trial(machine: Setup, trial: Trial, watch: Callable[[int], None]) -> Result:

@@ -43,7 +43,8 @@ def test_a_gpu_step_is_charged_two_copies_and_the_update_of_the_shared_model():
 
 
 def test_batch_size_one_on_gpus_uses_autograd_with_a_note():
-    chosen, notes = checked(*SMALL.split(), "algorithm=hogwild", "hardware=sim_dgx", "hardware.num_workers=8")
+    single_samples = ["algorithm=hogwild", "algorithm.batch_size=1"]
+    chosen, notes = checked(*SMALL.split(), *single_samples, "hardware=sim_dgx", "hardware.num_workers=8")
     assert chosen.problem.kernel is None and any("slow on GPUs" in note for note in notes)
 
 
