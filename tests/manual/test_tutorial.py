@@ -44,7 +44,7 @@ def is_grid(example):
 
 
 def is_long(example):
-    return is_grid(example) or "twinclock tune" in example.commands
+    return is_grid(example) or "problem=mine" in example.commands
 
 
 def type_in(folder, *arguments):
@@ -57,7 +57,7 @@ def type_in(folder, *arguments):
 def follow(name, folder, is_short=False):
     """Run the examples of a page in turn, compare their output with the page's, and return it.
 
-    A short pass leaves out the grids and the tuning, and gives the study an easy target with the same throughput.
+    A short pass leaves out the grids and the search, and gives the study an easy target with the same throughput.
     """
     write_files(page(name), folder)
     printed = []

@@ -23,6 +23,7 @@ from harness.runner.baselines.size import FEW_OBSERVATIONS, Pace, TooLong
 from harness.runner.baselines.trials import run_and_score, try_setup
 from harness.runner.check import check_setup
 from harness.runner.checks.budget import why_length_matters
+from harness.runner.defaults.batch import count_global_batch
 from harness.runner.scaling import Measurements, Scaling
 from harness.runner.setup import Setup
 from harness.settings.build import build
@@ -109,13 +110,14 @@ class Trials:
         target = replace(machine.settings.target, loss=None, value=level, resolution=RESOLUTION)
         machine = replace(machine, settings=replace(machine.settings, target=target))
         result_by_rate: dict[float, Result] = {}
+        first_samples = 2 * count_global_batch(machine)  # their steps may import or compile code, so they are not paced
         trained = [0]  # the samples of each trial so far
         with self._progress.phase(label, None, of="samples in trials", rate="") as update:
 
             def watch(pace: Pace | None, samples: int) -> None:
                 trained[-1] = samples
                 update(sum(trained))
-                if pace is not None:
+                if pace is not None and samples > first_samples:
                     pace(samples)
 
             def run_all(trials: Sequence[Trial]) -> list[Result]:

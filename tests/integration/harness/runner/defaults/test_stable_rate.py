@@ -22,7 +22,8 @@ def ratings(tmp_path):
     for user in range(40):
         lines += [f"{user},{item},{1 + item % 4 + user % 2}" for item in generator.sample(range(100), 40)]
     (tmp_path / "ratings.csv").write_text("\n".join(lines))
-    return ["problem=movielens", f"problem.path={tmp_path / 'ratings.csv'}", "problem.minibatch_size=512"]
+    small = ["problem.minibatch_size=512", "problem.training_hints.scaling.critical_batch=512"]
+    return ["problem=movielens", f"problem.path={tmp_path / 'ratings.csv'}", *small]
 
 
 @pytest.fixture

@@ -249,6 +249,20 @@ def test_a_baseline_has_the_optimizer_of_its_run(build):
     assert make_baseline(run).algorithm.optimizer == run.algorithm.optimizer
 
 
+def test_a_first_step_that_compiles_does_not_make_a_model_slow(build, monkeypatch):
+    paced = []
+
+    def report_first_step(setup, seed, stop_epochs, watch):
+        for samples in (setup.step_samples, 3 * setup.step_samples):
+            watch(samples)
+        return Result(initial=2.0, halfway=1.0)
+
+    monkeypatch.setattr(trials, "try_setup", report_first_step)
+    monkeypatch.setattr(size.Pace, "__call__", lambda pace, samples: paced.append(samples))
+    RunSearch(build(f"algorithm=all_reduce {CLUSTER} hardware.num_workers=2"), Progress(Terminal())).find_learning()
+    assert set(paced) == {3 * 32}
+
+
 @pytest.mark.parametrize("kind", ["large", "slow"])
 def test_a_large_or_slow_model_gets_only_a_few_short_trials(build, monkeypatch, kind):
     lengths = []
