@@ -22,8 +22,7 @@ def ratings(tmp_path):
     for user in range(40):
         lines += [f"{user},{item},{1 + item % 4 + user % 2}" for item in generator.sample(range(100), 40)]
     (tmp_path / "ratings.csv").write_text("\n".join(lines))
-    small = ["problem.minibatch_size=512", "problem.training_hints.scaling.critical_batch=512"]
-    return ["problem=movielens", f"problem.path={tmp_path / 'ratings.csv'}", *small]
+    return ["problem=movielens", f"problem.path={tmp_path / 'ratings.csv'}", "problem.minibatch_size=512"]
 
 
 @pytest.fixture
@@ -57,7 +56,8 @@ def compare_losses(run, rate):
 @pytest.mark.slow(except_for=["ratings"], all_cases=True)
 @pytest.mark.parametrize("data", ["ratings", "text"])
 def test_the_default_rate_trains_where_the_problems_own_blows_up(data, request):
-    run = setup(*CLUSTER, *request.getfixturevalue(data))
+    unscaled = ["problem.training_hints.scaling.critical_batch=512"] if data == "ratings" else []  # as the text has it
+    run = setup(*CLUSTER, *request.getfixturevalue(data), *unscaled)
     assert "trial steps" in run.suited[RATE]
     assert compare_losses(run, run.algorithm.learning_rate) < 0.9
     assert compare_losses(run, run.problem.minibatch_learning_rate) > 1
