@@ -7,10 +7,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from harness.records import stored_calibration
-from harness.terminal.commands import typed
 
 TWIN = "sim_here"  # the hardware that simulates this machine; a real run's "twin" is the same run on this hardware
-UNKNOWN = "unknown: no run like this one has been measured for real"
 AGREES = "agrees within the noise"
 NO_PREDICTION = "none: with one worker the twin is a measurement of its own step, not a prediction"
 
@@ -43,24 +41,24 @@ def keep(cases: Sequence[Case]) -> None:
 
 
 def sentence(hardware: str, algorithm: str, problem: str, num_workers: int) -> str:
-    """Return a sentence with the simulator's error in the most similar measured case, or that it is unknown.
+    """Return a sentence with the simulator's error in the most similar measured case; "" if none is similar.
 
     Args:
         hardware: the name of the option, as in `hardware=...`. The same holds for `algorithm` and `problem`.
     """
     if hardware != TWIN:
-        return UNKNOWN
+        return ""
     try:
         cases = [Case(**case) for case in json.loads(path().read_text())]
     except OSError, ValueError:  # the file is missing or damaged
-        return f"unknown: `{typed('fidelity')}` measures it on this machine"
+        return ""
 
     def distance(case: Case) -> tuple:  # the algorithm matters most, then the problem, then the number of workers
         return case.algorithm != algorithm, case.problem != problem, abs(math.log(case.num_workers / num_workers))
 
     nearest = min(cases, key=distance, default=None)
     if nearest is None or nearest.algorithm != algorithm:
-        return f"unknown: algorithm={algorithm} was not measured on this machine"
+        return ""
     is_same_case = nearest.problem == problem and nearest.num_workers == num_workers
     case = "this case" if is_same_case else f"the nearest case ({_describe_case(nearest)})"
     finding = f"the time per epoch of {case} was off by {signed(nearest.error)} when it was measured on this machine"

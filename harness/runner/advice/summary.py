@@ -32,7 +32,10 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
     if info.kind == "simulated" and "perf/time_per_epoch_s" in summary and is_timed_as_itself:
         algorithm, hardware, problem, *_ = info.tags
         sentence = accuracy.sentence(hardware, algorithm, problem, info.num_workers)
-        summary["sim/accuracy"] = accuracy.NO_PREDICTION if "measured/is_whole_run" in summary else sentence
+        if "measured/is_whole_run" in summary:
+            sentence = accuracy.NO_PREDICTION
+        if sentence:
+            summary["sim/accuracy"] = sentence
     summary.update(summarize_twin(setup))  # the twin of a real run is its simulation
     if "run/twin_command" in summary:  # also store which overrides the twin's command adds to the run's, or drops
         twin_overrides = [word for word in shlex.split(summary["run/twin_command"]) if is_override(word)]

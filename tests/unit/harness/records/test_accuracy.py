@@ -28,10 +28,10 @@ def test_the_nearest_case_is_named_with_its_error(measured, run, error, case):
 
 
 @pytest.mark.parametrize(("hardware", "algorithm"), [("sim_here", "gossip"), ("sim_ethernet", "ddp")])
-def test_the_error_of_an_unmeasured_case_is_unknown(measured, hardware, algorithm):
-    assert accuracy.sentence(hardware, algorithm, "cnn", 2).startswith("unknown")
+def test_an_unmeasured_case_has_no_sentence(measured, hardware, algorithm):
+    assert accuracy.sentence(hardware, algorithm, "cnn", 2) == ""
 
 
-def test_without_measurements_the_command_is_named(tmp_path, monkeypatch):
+def test_a_machine_without_measurements_has_no_sentence(tmp_path, monkeypatch):
     monkeypatch.setenv(stored_calibration.VARIABLE, str(tmp_path / "here.yaml"))
-    assert "fidelity" in accuracy.sentence("sim_here", "ddp", "cnn", 2)
+    assert accuracy.sentence("sim_here", "ddp", "cnn", 2) == ""
