@@ -17,27 +17,47 @@ def describe_ignored_settings(invocation: Invocation, refuses: bool) -> list[str
     """Return a note for each file of the user's that is not read, or whose settings reach nothing.
 
     Args:
-        refuses: whether to raise a `UserError` if a preset (a file of experiment/ or sweep/) is ignored as a whole.
+        refuses: whether to raise a `UserError` instead. A further section in the user's own main file stays a note,
+            since the user's application may read it.
     """
     if invocation.hydra.job.config_name is None:  # the caller has composed the configuration from unknown files
         return []
     files = list_merged_files(invocation)
     used = _find_used_names(files, [*invocation.overrides, *invocation.hydra.overrides.hydra])
-    notes = list(_describe_misnamed_files(invocation))
+    declared = {name for file in files if "/" not in file.name for name in file.top_names}  # by the main files
+    mistakes = list(_describe_misnamed_files(invocation))
+    notes = []
     for number, file in enumerate(files):
         if file.is_ours:
             continue
         unknown = {name for name in file.top_names if name not in used}
         if file.package in PRESETS and unknown:
-            sentence = f"{file.place} has no effect: begin it with the line `# @package _global_`"
-            if refuses:
-                raise UserError(sentence)
-            notes.append(sentence)
-        else:
-            for name in sorted(unknown):
-                notes.append(f"{file.place} sets {name}, which nothing reads: {_suggest_key(name)}")
-        notes += _describe_replaced_values(file, files[number + 1 :])
-    return notes
+            mistakes.append(f"{file.place} has no effect: begin it with the line `# @package _global_`")
+            continue
+        for name in sorted(unknown):
+            sentence = f"{file.place} sets {name}, which nothing reads: {_suggest_key(name)}"
+            if name in declared:
+                notes.append(sentence)
+            elif not _is_read_by_any_option(name, invocation):
+                mistakes.append(sentence)
+        mistakes += _describe_replaced_values(file, files[number + 1 :])
+    if mistakes and refuses:
+        raise UserError(mistakes[0])
+    return [*mistakes, *notes]
+
+
+def _is_read_by_any_option(name: str, invocation: Invocation) -> bool:
+    """Return whether an option in the user's folders refers to a top-level name. Another job may choose that option."""
+    reference = re.compile(rf"\$\{{[^}}]*(?<![\w.]){re.escape(name)}\b")
+    for folder in _list_users_folders(invocation):
+        for file in (*folder.glob("*/*.yaml"), *folder.glob("*/*/*.yaml")):
+            if reference.search(file.read_text("utf-8", "replace")):
+                return True
+    return False
+
+
+def _list_users_folders(invocation: Invocation) -> list[Path]:
+    return [Path(source.path) for source in invocation.sources if source.schema == "file" and not is_ours(source)]
 
 
 def _list_known_names() -> list[str]:
@@ -78,8 +98,7 @@ def _describe_replaced_values(file: MergedFile, later_files: Sequence[MergedFile
 
 def _describe_misnamed_files(invocation: Invocation) -> Iterator[str]:
     """Yield a note for each chosen option that a user's folder has only under a name that Hydra does not read."""
-    folders = [Path(source.path) for source in invocation.sources if source.schema == "file" and not is_ours(source)]
-    for folder in folders:
+    for folder in _list_users_folders(invocation):
         for group, option in invocation.choices.items():
             path = folder / group.partition("@")[0] / f"{option}.yml"
             if path.is_file() and not path.with_suffix(".yaml").exists():

@@ -44,7 +44,7 @@ def list_replaced_defaults(setup: Setup) -> list[str]:
 
 
 def check_users_files(setup: Setup) -> list[str]:
-    """Refuse a new run whose preset has no effect at all. Return notes on other ignored settings in users' files."""
+    """Refuse a new run if settings in the user's files have no effect. A run that has begun gets notes instead."""
     invocation = setup.invocation
     if invocation.config is None:
         return []

@@ -69,7 +69,19 @@ def test_an_experiment_without_a_package_is_refused_unless_a_setting_refers_to_i
     assert describe() == []
 
 
-def test_settings_that_reach_nothing_get_a_note_each(compose):
+def test_a_misspelt_section_of_a_preset_is_refused_and_a_value_for_another_option_is_not(compose):
+    compose({"experiment/mine.yaml": GLOBAL + "algoritm: {learning_rate: 0.5}"}, "experiment=mine")
+    with pytest.raises(UserError, match=r"mine.yaml sets algoritm.*did you mean algorithm"):
+        describe()
+    files = {
+        "experiment/mine.yaml": GLOBAL + "steps: 4",
+        "experiment/by_algorithm/mine_diloco.yaml": "period: ${steps}",
+    }
+    compose(files, "experiment=mine", "algorithm=ddp")
+    assert describe() == []
+
+
+def test_settings_that_reach_nothing_refuse_a_new_run_and_give_a_resumed_one_notes(compose):
     files = {
         "experiment/mine.yaml": GLOBAL + "budgt: {epochs: 2}\nbudget.steps: 3\nwidth: 4\nseed: ${width}",
         "experiment/by_algorithm/mine_early.yml": "learning_rate: 0.5",
@@ -77,7 +89,9 @@ def test_settings_that_reach_nothing_get_a_note_each(compose):
         "data/wide.yaml": GLOBAL + "baseline: none",
     }
     compose(files, "experiment=mine", "algorithm=early", "data=wide")
-    misnamed, early, wide, dotted, misspelt = describe()
+    with pytest.raises(UserError, match="mine_early.yml"):
+        describe()
+    misnamed, early, wide, dotted, misspelt = describe(refuses=False)
     assert "mine_early.yml" in misnamed and "mine_early.yaml" in misnamed
     assert "early.yaml sets algorithm.batch_size" in early and "`_self_` last" in early
     assert "wide.yaml sets baseline" in wide and "experiment/" in wide
