@@ -66,7 +66,7 @@ def _write_whole(place: Path) -> Iterator[IO[bytes]]:
 
 
 def _download(source: Source, file: IO[bytes]) -> None:
-    checksum = hashlib.md5(usedforsecurity=False)
+    checksum = hashlib.new(source.hash_name, usedforsecurity=False)
     columns = BarColumn(), DownloadColumn(), TimeRemainingColumn()
     bar = Progress(*columns, console=Console(stderr=True), transient=True, disable=not is_screen(sys.stderr))
     with urllib.request.urlopen(source.address, timeout=_SILENCE_S) as reply:
@@ -81,8 +81,8 @@ def _download(source: Source, file: IO[bytes]) -> None:
                 bar.advance(task, len(chunk))
     if announced is not None and announced != file.tell():
         raise OSError(f"the connection broke after {file.tell()} of {announced} bytes")
-    if source.md5 not in (None, checksum.hexdigest()):
-        raise OSError(f"its MD5 is {checksum.hexdigest()}, and the published one is {source.md5}")
+    if source.checksum not in (None, checksum.hexdigest()):
+        raise OSError(f"its checksum is {checksum.hexdigest()}, and the published one is {source.checksum}")
 
 
 def _copy_member(archive: IO[bytes], name: str, file: IO[bytes]) -> None:

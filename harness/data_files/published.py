@@ -1,7 +1,8 @@
-"""The addresses of data sets that load by name, with the MD5 checksums that were published for them.
+"""The addresses of data sets that load by name, with the checksums that were published for them.
 
-The checksums of MNIST are torchvision's. The others are on the pages of Fashion-MNIST, CIFAR-10 and MovieLens. None is
-published for tinyshakespeare, or on the LIBSVM page (Chang and Lin, ACM TIST 2011).
+The checksums of MNIST are torchvision's. That of tinyshakespeare is the one that TensorFlow Datasets and Hugging Face's
+`datasets` have pinned. The others are on the pages of Fashion-MNIST, CIFAR-10 and MovieLens. None is published on the
+LIBSVM page (Chang and Lin, ACM TIST 2011).
 """
 
 from typing import NamedTuple
@@ -12,11 +13,13 @@ class Source(NamedTuple):
 
     Args:
         is_archive: whether the address is a tar or zip archive, in which the file has the name that it has here.
+        hash_name: the algorithm of the checksum, as `hashlib` names it.
     """
 
     address: str
-    md5: str | None = None
+    checksum: str | None = None
     is_archive: bool = False
+    hash_name: str = "md5"
 
 
 _LIBSVM = "https://www.csie.ntu.edu.tw/~cjlin/libsvmtools/datasets/binary/"
@@ -48,7 +51,11 @@ _CIFAR = Source("https://www.cs.toronto.edu/~kriz/cifar-10-binary.tar.gz", "c32a
 _CIFAR_FILES = [*(f"data_batch_{part}.bin" for part in range(1, 6)), "test_batch.bin"]
 _MOVIELENS_ZIP = "https://files.grouplens.org/datasets/movielens/ml-1m.zip"
 _MOVIELENS = Source(_MOVIELENS_ZIP, "c4d9eecfca2ab87c1945afe126590906", is_archive=True)
-_SHAKESPEARE = Source("https://raw.githubusercontent.com/karpathy/char-rnn/master/data/tinyshakespeare/input.txt")
+_SHAKESPEARE = Source(
+    "https://raw.githubusercontent.com/karpathy/char-rnn/master/data/tinyshakespeare/input.txt",
+    "86c4e6aa9db7c042ec79f339dcb96d42b0075e16b8fc2e86bf0ca57e2dc565ed",
+    hash_name="sha256",
+)
 
 SOURCES = {  # by the path of a file in the user's cache
     **{name: Source(_LIBSVM + name) for name in _ON_LIBSVM_PAGE},

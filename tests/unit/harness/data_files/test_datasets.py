@@ -7,7 +7,7 @@ import threading
 import unicodedata
 import zipfile
 from functools import partial
-from hashlib import md5
+from hashlib import md5, sha256
 
 import numpy as np
 import pytest
@@ -249,6 +249,15 @@ def test_a_problem_downloads_its_data_only_when_asked(name, server, monkeypatch,
     assert count_samples(True) == num_samples
     assert capsys.readouterr().err.count("downloading ") == len(files)
     assert count_samples(False) == num_samples
+
+
+def test_tinyshakespeare_is_checked_by_its_sha256(server, places, monkeypatch):
+    folder, address = server
+    (folder / "input.txt").write_bytes(TEXT)
+    source = SOURCES["tinyshakespeare.txt"]._replace(address=f"{address}/input.txt")
+    monkeypatch.setitem(SOURCES, "tinyshakespeare.txt", source)
+    with pytest.raises(UserError, match=f"{sha256(TEXT).hexdigest()}, and the published one is 86c4e6aa"):
+        find("tinyshakespeare.txt", download=True)
 
 
 def test_a_download_with_another_checksum_is_refused_and_not_kept(server, places, monkeypatch):
