@@ -19,6 +19,7 @@ from pathlib import Path
 import numpy as np
 
 from harness.data_files.cache_folder import cache
+from harness.data_files.hashes import SETTLED_S
 
 Arrays = dict[str, np.ndarray]
 
@@ -29,7 +30,6 @@ _LEAST_GENERATED_BYTES = 8 << 20  # smaller data are generated in a few tenths o
 _MOST_GENERATED_BYTES = 1 << 30  # generated data have their own limit, so that a sweep over seeds evicts no parsed file
 _CHECKSUM = "crc32"  # the name of the file that has it
 _FREE = 4  # the free disk space needed, as a multiple of the entry's size, since runs need room too
-_SETTLED_S = 2.0  # a file changed more recently may change again with the same time stamp
 
 
 def kept(path: Path, kind: str, parse: Callable[[Path], Arrays]) -> Arrays:
@@ -43,7 +43,7 @@ def kept(path: Path, kind: str, parse: Callable[[Path], Arrays]) -> Arrays:
         return _load(entry)
     arrays = parse(path)
     size = sum(array.nbytes for array in arrays.values())
-    is_settled = time.time() - path.stat().st_ctime > _SETTLED_S
+    is_settled = time.time() - path.stat().st_ctime > SETTLED_S
     if size >= _LEAST_BYTES and is_settled and _locate_entry(path, kind) == entry:  # unchanged while it was parsed
         with suppress(OSError):  # without disk space or permission, the file is parsed again next time
             _save(entry, arrays, size, _MOST_BYTES)

@@ -5,6 +5,8 @@ A stamp is "times|digest#content", and the last two parts may be missing. `has_c
     times     the sizes and time stamps of the files
     digest    two hashes: of the names, the sizes and the small files' content, and of the other files' time stamps
     content   a hash of input data, which the command has not written itself, so that a difference proves an edit
+
+The content of large files is "~ends+whole". Stored runs may have only the hash of the sizes and ends to compare with.
 """
 
 import glob
@@ -16,7 +18,9 @@ from itertools import islice
 from pathlib import Path
 from stat import S_ISREG
 
-HASHED_BYTES = 4 << 20  # larger files are stamped without being read
+from harness.data_files.hashes import hash_file
+
+HASHED_BYTES = 4 << 20  # larger files are read only for the hash of their content
 MOST_FILES = 200_000  # a folder with more files gets no stamp
 UNKNOWN = "?"
 MOST_HASHED_FILES = 100  # the content of a folder with more files is not read
@@ -24,6 +28,7 @@ _END_BYTES = 64 << 10  # this much is hashed at each end of a large input file
 _CONTENT = "#"  # the hash of an input's content follows this mark
 _DIGEST = "|"
 _PARTIAL = "~"  # begins a hash that covers only a part of the content
+_WHOLE = "+"  # the hash of the whole content follows this mark, after a partial one
 _SKIPPED = {"__pycache__", ".git"}
 
 
@@ -82,7 +87,7 @@ def tree_stamp(pattern: str, skipped: str) -> str:
 def input_stamp(pattern: str, skipped: str) -> str:
     """Return the `tree_stamp` of an input file, folder or pattern, with a hash of its content.
 
-    The hash is the same for a copy on any host. Above `HASHED_BYTES` it covers the sizes and both ends of the files.
+    The hash is the same for a copy on any host.
     """
     return add_content(tree_stamp(pattern, skipped), pattern, skipped)
 
@@ -118,6 +123,27 @@ def get_content(stamp: str) -> str:
     return stamp.partition(_CONTENT)[2]
 
 
+def select_content(stamp: str) -> str:
+    """Return a stamp without its time stamps, which is the same for a copy on any host."""
+    return _CONTENT + get_content(stamp)
+
+
+def has_whole_content(stamp: str) -> bool:
+    """Return whether a stamp has a hash of all the content."""
+    content = get_content(stamp)
+    return bool(content) and (_WHOLE in content or not content.startswith(_PARTIAL))
+
+
+def has_other_content(then: str, now: str) -> bool:
+    """Return whether the hashes of the content differ, of those that both stamps have.
+
+    >>> has_other_content("#~ends+abc", "#~ends+def"), has_other_content("#~ends", "#~ends+def")
+    (True, False)
+    """
+    hashes = zip(get_content(then).split(_WHOLE), get_content(now).split(_WHOLE), strict=False)
+    return any(earlier != later for earlier, later in hashes)
+
+
 def has_changed(then: str, now: str, has_moved: bool = False) -> bool:
     """Return whether two stamps of one path differ. Time stamps do not count where the content decides.
 
@@ -132,9 +158,9 @@ def has_changed(then: str, now: str, has_moved: bool = False) -> bool:
     times_then, digest_then, content_then = _split_stamp(then)
     times_now, digest_now, content_now = _split_stamp(now)
     if content_then and content_now:
-        if content_then != content_now:
+        if has_other_content(then, now):
             return True
-        if not content_now.startswith(_PARTIAL):  # equal hashes prove equal content only if they cover all of it
+        if has_whole_content(then) and has_whole_content(now):  # only then do equal hashes prove equal content
             return False
     if digest_then and digest_now:  # moved files have new time stamps, so then only a digest's first hash counts
         return digest_then[0] != digest_now[0] if has_moved else digest_then != digest_now
@@ -179,7 +205,7 @@ def _hash_content(pattern: str, skipped: str) -> str:
     try:
         if sum(map(os.path.getsize, files)) <= HASHED_BYTES:
             return joined(stamp(Path(file)) for file in files)
-        return _PARTIAL + joined(map(_hash_ends, files))
+        return _PARTIAL + joined(map(_hash_ends, files)) + _WHOLE + joined(map(hash_file, files))
     except OSError:
         return _PARTIAL
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from harness.data_files import reads
-from harness.data_files.stamps import UNKNOWN, get_content
+from harness.data_files.stamps import UNKNOWN, has_other_content
 from harness.environment.hidden import unscrubbed
 from harness.records.dependencies import get_setting, has_entry_changed, is_path, read_stamps, stamp_again
 from harness.records.places import Places
@@ -47,11 +47,10 @@ class FileChanges:
             # If code or an input changed during the run, its record is UNKNOWN followed by the stamp from before.
             then = unscrubbed(recorded).removeprefix(UNKNOWN)
             now = self._stamp_once(f"{kind}:{path}", then)
-            has_other_content = get_content(then) != get_content(now)
             if has_entry_changed(entry, then, now, has_moved=path != Path(name)):
                 setting = get_setting(entry)
                 is_output = not setting and reads.is_written_by_command(str(path))
-                is_edited = has_other_content and path.exists() and not is_output
+                is_edited = has_other_content(then, now) and path.exists() and not is_output
                 changed.append(ChangedFile(path, setting, is_edited))
         return changed
 

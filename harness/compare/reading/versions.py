@@ -9,9 +9,9 @@ of the algorithm, the hardware or the faults name it, or if it is code and the p
 to the problem, whose versions get separate tables. Hashes are compared between all runs, and time stamps only between
 runs on the same host.
 
-A small file that is saved again with the same content is no edit. Only time stamps show an edit of data in more than
-100 files, of a cache or another input that is written during the run, or of data above 4 MiB whose size and both ends
-stay the same. After such an edit, a resumed run only prints a note.
+A data file that is saved again with the same content is no edit. Only time stamps show an edit of data in more than
+100 files, or of a cache or another input that is written during the run. After such an edit, a resumed run only prints
+a note.
 """
 
 import re
@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 
 from harness.compare.reading.run import Run
 from harness.compare.reading.settings import MEASURED_VERSION, TRACE_VERSION, VERSIONS
-from harness.data_files.stamps import UNKNOWN, file_stamp, get_content, has_changed
+from harness.data_files.stamps import UNKNOWN, file_stamp, get_content, has_changed, has_whole_content, select_content
 from harness.records import mixed_loss
 from harness.records.dependencies import get_setting, is_code, is_path, read_stamps
 
@@ -63,6 +63,15 @@ class _Version:
 
     stamps: Stamps = field(default_factory=dict)
     places: list[int] = field(default_factory=list)
+
+    def add(self, place: int, stamps: Stamps) -> None:
+        """Add a run. A hash of a whole file replaces a partial one, with which an edited file would agree too."""
+        self.places.append(place)
+        for file, run_stamps in stamps.items():
+            merged = self.stamps.get(file, set()) | run_stamps
+            whole = set(filter(has_whole_content, merged))
+            partial = {stamp for stamp in merged - whole if get_content(stamp)}
+            self.stamps[file] = merged - {stamp for stamp in partial if _are_among({stamp}, whole)}
 
     def list_conflicts(self, stamps: Stamps) -> list[_File]:
         """Return the files that a run has seen in another state. A file that only one side has read does not count."""
@@ -122,9 +131,7 @@ def _find_versions(history: Mapping[int, Stamps]) -> tuple[list[_Version], set[_
         else:
             version = _Version()
             versions.append(version)
-        version.places.append(place)
-        for key, values in stamps.items():
-            version.stamps.setdefault(key, set()).update(values)
+        version.add(place, stamps)
     return versions, files
 
 
@@ -190,7 +197,7 @@ def _add_data_stamps(by_setting: dict[str, Stamps], run: Run, recorded: Mapping[
             first_stamp = stamp.removeprefix(UNKNOWN)
             stamps[_File("tree", host, path)] = {first_stamp}  # another run may have recorded this path as a tree
             typed_path = _read_value(run, setting) or path
-            stamps.setdefault(_File("content", setting, typed_path), set()).add(get_content(first_stamp))
+            stamps.setdefault(_File("content", setting, typed_path), set()).add(select_content(first_stamp))
             continue
         if not is_path(entry) or path.endswith(".py") or stamp.startswith(UNKNOWN):
             continue
@@ -201,8 +208,8 @@ def _add_data_stamps(by_setting: dict[str, Stamps], run: Run, recorded: Mapping[
         if not is_plain_folder or is_method or name in problem_settings:
             stamps = by_setting[ALGORITHM_CODE if is_method else PROBLEM_DATA]
             stamps[_File(kind, host, path)] = {stamp}
-            if content := get_content(stamp):
-                stamps[_File(kind, "", path)] = {content}
+            if get_content(stamp):
+                stamps[_File(kind, "", path)] = {select_content(stamp)}
 
 
 def _may_be_imported(entry: str, sources: Iterable[str], recorded: Mapping[str, str]) -> bool:

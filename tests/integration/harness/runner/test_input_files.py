@@ -1,7 +1,9 @@
 """Comparisons, baselines, resumes and tunings respect an edit of a file that a run reads."""
 
 import shutil
+import time
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from commands import command
@@ -12,7 +14,7 @@ from harness.commands.tune.cases import rows_of
 from harness.commands.tune.changed_files import check_files
 from harness.commands.tune.folder import begin
 from harness.commands.tune.journal import Journal
-from harness.data_files import stamps
+from harness.data_files import hashes, stamps
 from harness.errors import UserError
 from harness.records.changed_files import FileChanges
 from harness.records.dependencies import FILE
@@ -83,17 +85,35 @@ def test_data_in_another_folder_have_a_stamp(tmp_path, monkeypatch):
     assert list_edits(tmp_path) == [("problem.path", True)]
 
 
-def test_a_large_file_is_told_apart_by_its_ends_and_otherwise_by_its_time_stamps(file, monkeypatch):
-    def stamp_copy(text):
-        copy = file.with_name("copy")
-        copy.write_text(text)
-        return stamps.input_stamp(str(copy), "runs")
+def write_large(file, middle=b"a"):
+    """Write a file above `HASHED_BYTES`, and return its stamp."""
+    half = bytes(stamps.HASHED_BYTES // 2)
+    file.write_bytes(half + middle + half)
+    return stamps.input_stamp(str(file), "runs")
 
-    monkeypatch.setattr(stamps, "HASHED_BYTES", 1)
-    first = stamps.input_stamp(str(file), "runs")
-    assert not stamps.has_changed(first, stamps.input_stamp(str(file), "runs"))
-    assert stamps.has_changed(first, stamp_copy(RING))
-    assert stamps.get_content(stamp_copy(RING)) == stamps.get_content(first) != stamps.get_content(stamp_copy(PATH))
+
+def test_a_large_file_is_told_apart_by_its_whole_content(file):
+    first = write_large(file)
+    assert not stamps.has_changed(first, write_large(file.with_name("copy")))
+    assert stamps.has_changed(first, write_large(file.with_name("edited"), b"b"), has_moved=True)
+
+
+def test_a_stored_hash_of_the_ends_matches_the_unedited_file(file):
+    now = write_large(file)
+    stored = now.partition("#")[0] + "#~f91c49d92caa057acbc57485"  # as release 0.22 has hashed this content
+    assert not stamps.has_changed(stored, now) and not stamps.has_other_content(stored, now)
+    assert stamps.has_changed(stored, write_large(file, b"bb"))
+
+
+def test_a_large_file_is_read_once_until_it_changes(file, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(file.parent / "cache"))
+    monkeypatch.setattr(hashes, "SETTLED_S", -1)
+    read = Mock(wraps=hashes._read_and_hash)
+    monkeypatch.setattr(hashes, "_read_and_hash", read)
+    first = write_large(file)
+    assert stamps.input_stamp(str(file), "runs") == first and read.call_count == 1
+    time.sleep(0.02)  # the file system's clock has to tick
+    assert stamps.has_other_content(first, write_large(file, b"b"))
 
 
 @pytest.mark.slow

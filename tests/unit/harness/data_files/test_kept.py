@@ -17,7 +17,7 @@ def path(tmp_path, monkeypatch):
     """A file whose parsed arrays, however small and new, are worth keeping."""
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.setattr(module, "_LEAST_BYTES", 0)
-    monkeypatch.setattr(module, "_SETTLED_S", -1.0)
+    monkeypatch.setattr(module, "SETTLED_S", -1.0)
     path = tmp_path / "data"
     path.write_text("3")
     return path
@@ -58,7 +58,7 @@ def test_changed_contents_and_other_formats_are_parsed_again(path):
 
 
 def test_a_file_that_may_still_be_written_is_not_cached(path, monkeypatch):
-    monkeypatch.setattr(module, "_SETTLED_S", 1e6)
+    monkeypatch.setattr(module, "SETTLED_S", 1e6)
     kept(path, "numbers", parse)
     assert not entries(path)
 

@@ -108,6 +108,12 @@ def test_an_input_is_told_apart_by_its_content_on_any_host_and_in_any_folder(tmp
     assert "versions: trace.csv changed between the runs" in repr(comparison)
 
 
+def test_a_stored_hash_of_the_ends_does_not_join_files_that_differ_in_their_middle(tmp_path):
+    for seed, (host, stamp) in enumerate((("a", "1#~ends"), ("b", "2#~ends+old"), ("c", "3#~ends+new"))):
+        add(tmp_path, {f"{TRACED}:/{host}/trace.csv": stamp}, TRACE, seed=seed, host=host)
+    assert twinclock.compare(tmp_path).runs.sort_values("seed")["faults.trace_version"].tolist() == [1, 1, 2]
+
+
 def test_runs_that_do_not_read_an_edited_input_stay_one_row(tmp_path):
     for seed, stamp in enumerate(("1#old", "2#new")):
         add(tmp_path, {f"{TRACED}:/s/trace.csv": stamp}, TRACE, seed=seed)
