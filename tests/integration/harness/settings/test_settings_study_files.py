@@ -89,7 +89,7 @@ def test_settings_that_reach_nothing_refuse_a_new_run_and_give_a_resumed_one_not
         "data/wide.yaml": GLOBAL + "baseline: none",
     }
     compose(files, "experiment=mine", "algorithm=early", "data=wide")
-    with pytest.raises(UserError, match="mine_early.yml"):
+    with pytest.raises(UserError, match=r"mine_early\.yml"):
         describe()
     misnamed, early, wide, dotted, misspelt = describe(refuses=False)
     assert "mine_early.yml" in misnamed and "mine_early.yaml" in misnamed
