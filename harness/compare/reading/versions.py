@@ -25,6 +25,7 @@ from harness.compare.reading.settings import MEASURED_VERSION, TRACE_VERSION, VE
 from harness.data_files.stamps import UNKNOWN, file_stamp, get_content, has_changed, has_whole_content, select_content
 from harness.records import mixed_loss
 from harness.records.dependencies import get_setting, is_code, is_path, read_stamps
+from harness.records.places import Places
 
 ALGORITHM_CODE = "algorithm.code_version"
 PROBLEM_CODE = "problem.code_version"
@@ -190,6 +191,7 @@ def _add_data_stamps(by_setting: dict[str, Stamps], run: Run, recorded: Mapping[
     host = str(run.manifest.get("host", {}).get("name"))
     method_settings = _format_settings(run, *_METHOD)
     problem_settings = _format_settings(run, "problem", "data", "timed_as")
+    working = None  # the run's working directory, which takes milliseconds to read
     for entry, stamp in recorded.items():
         kind, _, path = entry.partition(":")
         if setting := get_setting(entry):
@@ -210,6 +212,9 @@ def _add_data_stamps(by_setting: dict[str, Stamps], run: Run, recorded: Mapping[
             stamps[_File(kind, host, path)] = {stamp}
             if get_content(stamp):
                 stamps[_File(kind, "", path)] = {select_content(stamp)}
+                working = working or Places.of(run.directory, run.manifest).working
+                if Path(path).is_relative_to(working):  # a copy of the project has the file under the same name
+                    stamps[_File("content", "", str(Path(path).relative_to(working)))] = {select_content(stamp)}
 
 
 def _may_be_imported(entry: str, sources: Iterable[str], recorded: Mapping[str, str]) -> bool:

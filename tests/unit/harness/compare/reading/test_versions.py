@@ -133,3 +133,10 @@ def test_data_that_the_users_code_reads_are_told_apart_by_their_content_on_any_h
     for seed, (host, stamp) in enumerate((("a", "1#old"), ("a", "2#old"), ("b", "3#old"), ("c", "4#new"))):
         add(tmp_path, {"file:/s/train.csv": stamp}, NET, name="ddp", seed=seed, host=host)
     assert twinclock.compare(tmp_path).runs.sort_values("seed")["problem.data_version"].tolist() == [1, 1, 1, 2]
+
+
+def test_data_that_the_users_code_reads_are_told_apart_in_copies_of_the_project(tmp_path):
+    for seed, (project, stamp) in enumerate((("/a", "1#~ends+old"), ("/b", "2#~ends+old"), ("/c", "3#~ends+new"))):
+        add(tmp_path, {f"file:{project}/data/train.csv": stamp}, NET, name="ddp", seed=seed)
+        Record(tmp_path / f"{9 - seed}").amend({"places": {"folder": project, "working": project, "files": []}})
+    assert twinclock.compare(tmp_path).runs.sort_values("seed")["problem.data_version"].tolist() == [1, 1, 2]
