@@ -3,7 +3,7 @@ _target_: harness.problems.built_in.convolutional.SmallCNN
 path: null  # a folder with files of Fashion-MNIST, MNIST or CIFAR-10's binary version; null for digits of 8 x 8 pixels
 download: false  # download missing files into the user's cache, if path is mnist, fashion-mnist or cifar-10-batches-bin
 test_fraction: 0.2  # fraction of the digits held out; files have a test set
-evaluated_samples: 1024  # losses are measured on at most this many evenly spaced samples of each set; a target on eval/* uses up to 64 times as many of the test set
+evaluated_samples: 1024  # curves are measured on at most this many evenly spaced samples of each set; of the test set, the summary uses up to 256 times as many, and a target on eval/* 64 times
 seed: 0  # seed of the train/test split of the digits
 channels: 8  # channels of the first convolution; the second one has twice as many
 hidden: 64  # units between the linear layers

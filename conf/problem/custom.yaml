@@ -6,13 +6,13 @@ loss: null  # a class or function; loss(outputs, targets) is that of a batch. Or
 test_dataset: null  # like dataset, for eval/loss and eval/accuracy; null for none
 metrics: {}  # further metrics by name, such as +problem.metrics.f1=sklearn.metrics.f1_score (docs/guides/problems.md)
 collate_fn: null  # a class or function that makes a batch of a list of samples; null to stack them
-test_collate_fn: null  # like collate_fn, for the test set, such as torch.utils.data.default_collate; null for collate_fn
+test_collate_fn: null  # like collate_fn, for the test set, such as torch.utils.data.default_collate; null for collate_fn, or to stack the samples if that is random
 inputs: []  # the keys or positions of a sample that the model takes; empty for all but the target and text
 target: null  # the key or position of the target; null for the last of a tuple, or label, labels, target, targets or y
 user: null  # for algorithm/partition=by_user and data=by_user: the key or position of a sample's user, which is then neither input nor target; or a function that returns it
 counting: auto  # whether ignored labels are counted: auto if inspected samples have some; always; forward: always, and micro-batches by an extra forward pass; never: weight parts by their samples, as torch's DDP does (docs/reference/models.md)
 tensor_plan: {}  # for tensor parallelism: {module name: style}, with styles such as column or row (docs/guides/splitting.md)
-evaluated_samples: 1024  # losses are measured on at most this many samples of each dataset, a fixed random subset; of a stream, the first; a target on eval/* uses up to 64 times as many of the test set
+evaluated_samples: 1024  # curves are measured on at most this many samples of each dataset, a fixed random subset; of a training stream, the first; of the test set, the summary uses up to 256 times as many, and a target on eval/* 64 times
 mixed_loss_batch_size: null  # a loss that adds means and sums is evaluated in batches of this size; null for minibatch_size
 epoch_samples: null  # the samples of a stream that count as an epoch; null for its __len__ (docs/guides/data.md)
 seed: 0  # seed of that subset, and of the global generators while a dataset is made or a stream is read

@@ -22,7 +22,7 @@ add_bos: true  # begin each document and text file with the beginning-of-sequenc
 test_fraction: 0.1  # fraction of the tokens, the last ones, held out if no test set is named; 0 for no test set
 context: 128  # tokens of a sample
 max_samples: null  # train on only this many samples, the first ones, and tokenize no more than needed; null for all
-evaluated_samples: 16  # losses are measured on at most this many evenly spaced samples of each set; a target on eval/* uses up to 64 times as many of the test set
+evaluated_samples: 16  # curves are measured on at most this many evenly spaced samples of each set; of the test set, the summary uses up to 256 times as many, and a target on eval/* 64 times
 own_loss: false  # train on the model's own loss, which includes the auxiliary loss of a mixture of experts
 metrics: {}  # further metrics by name, such as {perplexity: {_target_: torchmetrics.text.Perplexity}} (docs/guides/problems.md)
 lora_rank: 0  # above 0, freeze the model and train LoRA adapters of this rank (needs peft)

@@ -3,7 +3,7 @@ _target_: harness.problems.built_in.mnist1d.MNIST1D
 samples: 50000  # generated signals of the training set
 test_samples: 2000  # generated signals of the test set, which keep their true labels
 label_noise: 0.5  # fraction of the training labels that are drawn at random; this raises the critical batch
-evaluated_samples: 512  # losses are measured on at most this many samples of each set; a target on eval/* uses up to 64 times as many of the test set
+evaluated_samples: 512  # curves are measured on at most this many samples of each set; of the test set, the summary uses up to 256 times as many, and a target on eval/* 64 times
 seed: 42  # seed of the signals and of the noise; the initial model comes from the seed of the run
 layers: 4  # convolutions, each with GroupNorm and ReLU; a pipeline has up to one stage more
 channels: 32  # channels of each convolution

@@ -3,7 +3,7 @@ _target_: harness.problems.built_in.convolutional.ResNet
 path: null  # a folder with files of CIFAR-10's binary version, Fashion-MNIST or MNIST; null for digits of 8 x 8 pixels
 download: false  # download missing files into the user's cache, if path is mnist, fashion-mnist or cifar-10-batches-bin
 test_fraction: 0.2  # fraction of the digits held out; files have a test set
-evaluated_samples: 256  # losses are measured on at most this many evenly spaced samples of each set; a target on eval/* uses up to 64 times as many of the test set
+evaluated_samples: 256  # curves are measured on at most this many evenly spaced samples of each set; of the test set, the summary uses up to 256 times as many, and a target on eval/* 64 times
 seed: 0  # seed of the train/test split of the digits
 channels: 16  # channels of the first of three stages; the others have two and four times as many
 blocks: 3  # residual blocks of two convolutions in each stage; the depth is 6 x blocks + 2

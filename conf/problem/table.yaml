@@ -12,7 +12,7 @@ decimal: auto  # the decimal separator: point, comma, or auto to tell it from th
 test_path: null  # the test set, a file with the same columns; null to hold out test_fraction
 download: false  # fetch an address in path or test_path into the user's cache
 test_fraction: 0.2  # fraction of the rows, random ones, held out if there is no test_path; 0 for no test set
-evaluated_samples: 16384  # losses are measured on at most this many rows of each set, a fixed random subset; a target on eval/* uses up to 64 times as many of the test set
+evaluated_samples: 16384  # curves are measured on at most this many rows of each set, a fixed random subset; of the test set, the summary uses up to 256 times as many, and a target on eval/* 64 times
 metrics: {}  # further metrics by name, such as +problem.metrics.f1=sklearn.metrics.f1_score (docs/guides/problems.md)
 seed: 0  # seed of the rows that are held out and evaluated; the initial model comes from the seed of the run
 hidden_sizes: [64]  # units of each hidden layer; empty for logistic or linear regression

@@ -3,7 +3,7 @@ _target_: harness.problems.built_in.text.CharacterTransformer
 path: null  # a text file in UTF-8, or its http(s) address, plain or compressed; null for a synthetic text
 download: false  # download missing files into the user's cache
 test_fraction: 0.1  # fraction of the text held out: its end
-evaluated_samples: 256  # losses are measured on at most this many evenly spaced samples of each set; a target on eval/* uses up to 64 times as many of the test set
+evaluated_samples: 256  # curves are measured on at most this many evenly spaced samples of each set; of the test set, the summary uses up to 256 times as many, and a target on eval/* 64 times
 synthetic_characters: 65536  # length of the synthetic text
 synthetic_words: 100  # distinct words in the synthetic text
 synthetic_successors: 3  # words that may follow a word

@@ -10,7 +10,7 @@ negatives: 5  # words drawn against each context word
 subsample: 1.0e-3  # words that are more frequent than this fraction are dropped at random; 0 keeps all
 min_count: 5  # words that occur less often are left out
 test_fraction: 0.02  # fraction of the pairs of words, at the end of the text, held out
-evaluated_samples: 16384  # losses are measured on at most this many pairs of each set; a target on eval/* uses up to 64 times as many of the test set
+evaluated_samples: 16384  # curves are measured on at most this many pairs of each set; of the test set, the summary uses up to 256 times as many, and a target on eval/* 64 times
 synthetic_tokens: 800000  # length of the generated text
 synthetic_words: 20000  # distinct words that it may have
 synthetic_topics: 100  # each word belongs to one topic, and each sentence has one

@@ -71,7 +71,8 @@ if TYPE_CHECKING:
     from harness.problems.streams.stream import Stream
 
 INSPECTED_SAMPLES = 4096  # the most samples whose labels are inspected before a run
-_OF_THE_RUN = ("_large_bytes", "_run_device", "_has_old_shards", "_pools_mixed_loss", "has_test_target")
+_OF_OLD_RUNS = ("_has_old_shards", "_pools_mixed_loss", "_has_old_test_samples")
+_OF_THE_RUN = ("_large_bytes", "_run_device", "has_test_target", *_OF_OLD_RUNS)
 _FINDINGS = (*_OF_THE_RUN, "model_facts", "traits", "loss_terms", "_dry_runs")  # the attributes that `findings` returns
 
 
@@ -103,6 +104,8 @@ class Problem(Component, ABC):
     _run_device: ClassVar[str] = "cpu"  # a device of the run's workers that this process can use too
     _has_old_shards: ClassVar[bool] = False  # see `with_old_shards`
     _pools_mixed_loss: ClassVar[bool] = False  # whether to evaluate all samples as one batch (records/mixed_loss.py)
+    _has_old_test_samples: ClassVar[bool] = False  # see records/curve_samples.py
+    _reads_whole_test_set: ClassVar[bool] = False  # see `_copy_for_summary`
     has_test_target: ClassVar[bool] = False  # whether the run's target is a metric of the test set
     counting = "auto"  # "always" counts labels even if no inspected sample ignores any (docs/reference/models.md)
 
@@ -144,8 +147,17 @@ class Problem(Component, ABC):
         return self.with_findings({"_has_old_shards": True})
 
     def copy_with_test_target(self) -> Self:
-        """Return a copy of the problem that evaluates its whole test set (evaluation/tested_samples.py)."""
+        """Return a copy of the problem whose curves use more of its test set (evaluation/tested_samples.py)."""
         return self.with_findings({"has_test_target": True})
+
+    def _copy_for_summary(self) -> Self:
+        """Return a copy of the problem that evaluates the final model (evaluation/tested_samples.py)."""
+        return self.with_findings({"_reads_whole_test_set": True})
+
+    @property
+    def _has_partial_curves(self) -> bool:
+        """Whether `evaluate` leaves out test samples that it reads in a `_copy_for_summary`."""
+        return False
 
     def for_workers_on(self, device: str) -> Self:
         """Return a copy of the problem whose dry runs may use the kind of device that the run's workers use."""

@@ -1,7 +1,7 @@
 """Step 5 of a run: saves its model, evaluates the remaining snapshots, and summarizes the result."""
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -10,6 +10,7 @@ from algorithms.parts.federation.clients import WithClients
 from hardware.base import Execution
 from hardware.real.control.signals import deferred
 from harness.core.evaluation.final_weights import write_models
+from harness.core.measuring.measures import FINAL_TEST
 from harness.core.program.program import Program
 from harness.environment.whole_files import add_files
 from harness.errors import Diverged, TwinclockError, Unexpected
@@ -27,6 +28,7 @@ from harness.runner.evaluation.failures import (
     find_missing_observations,
     find_missing_weights,
 )
+from harness.runner.evaluation.final_test import add_final_test_
 from harness.runner.evaluation.live import Live
 from harness.runner.evaluation.measurements import summarize_measurements
 from harness.runner.evaluation.missed_target import diagnose_run, revise_target_advice
@@ -78,7 +80,14 @@ def evaluate_run(executed: Executed, info: RunInfo) -> Outcome:
         live.forgo_evaluations()
     unevaluated, evaluation_failure = live.conclude(execution.observations, label)
     execution.observations = [snapshot for snapshot in execution.observations if not snapshot.is_probe]
-    summary = _summarize_execution(setup, program, execution, live, attempts, unevaluated)
+    final_test = execution.metrics.pop(FINAL_TEST, {})  # workers that evaluate have done it
+    is_sound = is_trained and not (saving_failure or evaluation_failure or unevaluated or live.diverged)
+    if is_sound and program.tests_final_model and live.last and not program.evaluates_on_workers:
+        try:
+            final_test = live.test_final_model(label)
+        except KeyboardInterrupt as interrupt:
+            evaluation_failure = interrupt
+    summary = _summarize_execution(setup, program, execution, live, attempts, unevaluated, final_test)
     failure = execution.failure or saving_failure or evaluation_failure
     failure = failure or _find_failure(setup, execution, live, summary, home)
     if isinstance(failure, Diverged):
@@ -111,7 +120,13 @@ def make_failed_outcome(info: RunInfo, failure: BaseException) -> Outcome:
 
 
 def _summarize_execution(
-    setup: Setup, program: Program, execution: Execution, live: Live, attempts: Attempts, unevaluated: int
+    setup: Setup,
+    program: Program,
+    execution: Execution,
+    live: Live,
+    attempts: Attempts,
+    unevaluated: int,
+    final_test: Mapping[str, float] | str,
 ) -> Summary:
     """Return the metrics and the warning of an evaluated run. `unevaluated` counts the last rows without losses."""
     num_samples = setup.problem.num_samples
@@ -140,7 +155,7 @@ def _summarize_execution(
         summary[GIVEN_UP] = True
     if is_whole and has_blown_up(summary, live.rows):
         summary[BLEW_UP] = True
-    code_caveats = list_code_caveats(setup.problem)
+    code_caveats = list_code_caveats(setup.problem) + add_final_test_(summary, final_test)
     warnings = find_warnings(setup, summary, live.rows, due_samples if is_whole else None, stall)
     store_caveats_(summary, [*code_caveats, *warnings])
     return choose_kind(setup.problem, setup.timed_as).complete_summary(setup, execution, summary)

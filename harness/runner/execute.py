@@ -30,6 +30,7 @@ def execute_run(
     curves: Curves,
     watch: Callable[[int], None] | None = None,
     execute: Execute | None = None,
+    is_reported: bool = True,
 ) -> Executed:
     """Start the workers, and wait until they have returned. A failure of theirs is returned in the execution.
 
@@ -38,11 +39,14 @@ def execute_run(
         curves: receives new rows during the run.
         watch: a callback for the number of samples processed. It may end the run by raising `KeyboardInterrupt`.
         execute: takes the place of `Hardware.execute`.
+        is_reported: whether the final model is evaluated on the whole test set, which baselines and trials are spared.
     """
     free_earlier_runs()
     setup.problem._renew_users_objects()
     home = curves.folder if setup.settings.weights.save else None  # the folder for the final model
     program = make_program(setup, probes=setup.algorithm.compared_with != "nothing")
+    if is_reported and setup.algorithm.compared_with != "nothing":
+        program = replace(program, tests_final_model=setup.problem._has_partial_curves)
     if home is not None and program.evaluates_on_workers:
         program = replace(program, weights_folder=str(home.absolute()))
     if curves.folder is not None and program.evaluates_on_workers:
@@ -77,7 +81,7 @@ def execute_setup(
     """Execute and evaluate a run that needs no baselines, such as a baseline itself; see `execute_run`."""
     if refusal := why_untimed(setup):
         return make_failed_outcome(info, refusal)
-    return evaluate_run(execute_run(setup, label, progress, curves or Curves(), watch), info)
+    return evaluate_run(execute_run(setup, label, progress, curves or Curves(), watch, is_reported=False), info)
 
 
 def _call_both(first: Callable[[int], None], second: Callable[[int], None], samples: int) -> None:

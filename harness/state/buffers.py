@@ -25,6 +25,8 @@ from typing import Any
 import torch
 from torch import nn
 
+from harness.state.attribute_values import SUFFIX, load_attribute_
+
 Buffers = Mapping[str, torch.Tensor]  # keyed by the buffer's name in the model
 
 
@@ -78,11 +80,13 @@ class ChangedBuffers:
 
 
 def load_buffers_(model: nn.Module, buffers: Buffers) -> None:
-    """Copy these buffers into a model."""
+    """Copy these buffers into a model, and the encoded attributes among them (`attribute_values.py`)."""
     for name, buffer in buffers.items():
         *path, attribute = name.split(".")
         module = reduce(getattr, path, model)  # a TorchScript module has no `get_submodule`
-        if isinstance(present := getattr(module, attribute, None), torch.Tensor):
+        if attribute.endswith(SUFFIX):
+            load_attribute_(module, attribute.removesuffix(SUFFIX), buffer, buffer.device)
+        elif isinstance(present := getattr(module, attribute, None), torch.Tensor):
             present.data = buffer.to(dtype_for(present, buffer), copy=True)
         else:
             setattr(module, attribute, buffer.clone())

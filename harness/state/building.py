@@ -2,7 +2,7 @@
 
 1. The global generators are seeded for the call, and restored after it. All workers get the same initial model, and a
    `torch.manual_seed(seed)` in `build_model` does not give them the same dropout masks. Threads build in turn.
-2. The rank that builds a model watches its buffers, so that snapshots have them though `worker.observe` gets a vector.
+2. The rank that builds a model watches its buffers and attributes, for snapshots: `worker.observe` gets only a vector.
 3. Recurrent layers keep their weights where the algorithm puts them. On a GPU, `flatten_parameters` would move them out
    of the flat vector that the optimizer updates.
 4. With `weights.load` the model gets the weights of that file.
@@ -20,7 +20,7 @@ from typing import Any
 import torch
 from torch import nn
 
-from harness.state.attributes import ModuleAttributes
+from harness.state.attributes import AttributeRoles, ModuleAttributes
 from harness.state.buffers import Buffers, ChangedBuffers
 from harness.state.contents import ModelContents
 from harness.state.random_streams import GENERATORS_LOCK, forked_generators
@@ -35,13 +35,22 @@ class BuiltModels:
     Args:
         off_the_clock: returns a context that takes no run time.
         frozen_too: whether to watch frozen parameters; see `ChangedBuffers`.
-        attributes_too: whether to watch the modules' other attributes, for checkpoints.
+        attributes_too: whether to watch the modules' other attributes, and the model's contents, for checkpoints.
+        roles: those of the attributes of a user's model, which snapshots then have; None for any other model.
     """
 
     def __init__(
-        self, off_the_clock: Callable[[], AbstractContextManager[Any]], frozen_too: bool, attributes_too: bool = False
+        self,
+        off_the_clock: Callable[[], AbstractContextManager[Any]],
+        frozen_too: bool,
+        attributes_too: bool = False,
+        roles: AttributeRoles | None = None,
     ) -> None:
-        self._attributes: list[ModuleAttributes] | None = [] if attributes_too else None  # one for each model
+        self._saves = attributes_too
+        self._roles = roles
+        self._attributes: list[ModuleAttributes] = []  # one for each model, if its attributes are watched
+        self._seeds: list[int] = []  # the seeds of these models
+        self._has_begun = False
         self._device = torch.device("cpu")  # where a checkpoint's buffers go if they cannot be restored in place
         self._off_the_clock = off_the_clock
         self._frozen_too = frozen_too
@@ -56,8 +65,11 @@ class BuiltModels:
     def add(self, model: nn.Module, seed: int, device: torch.device | None = None) -> None:
         """Watch the buffers of a new model. Pass `device` if the parameters are not on their device yet."""
         watched = self._by_seed.setdefault(seed, [])
-        if self._attributes is not None:
-            self._attributes.append(ModuleAttributes(model))
+        if self._saves or self._roles is not None:
+            with self._off_the_clock():
+                self._attributes.append(ModuleAttributes(model, self._roles, is_split=not self._frozen_too))
+            self._seeds.append(seed)
+        if self._saves:
             self._device = device or next(model.parameters()).device
             with self._off_the_clock():
                 self.contents = self.contents or ModelContents(model, seed, is_split=not self._frozen_too)
@@ -66,14 +78,24 @@ class BuiltModels:
             with self._off_the_clock():
                 watched.append(ChangedBuffers(model, self._frozen_too))
 
+    def begin_training(self) -> None:
+        """End the algorithm's set-up, whose changes to attributes are no state. Later calls do nothing."""
+        if self._attributes and not self._has_begun:
+            with self._off_the_clock():
+                for attributes in self._attributes:
+                    attributes.begin_training()
+        self._has_begun = True
+
     def changed(self) -> dict[int, Buffers]:
-        """Return copies of the changed buffers, by seed. If several models share a seed, the first one wins."""
+        """Return copies of the changed buffers and attributes, by seed. Of models with one seed, the first wins."""
         changed: dict[int, Buffers] = {}
         for seed, watched in self._by_seed.items():
             copies: dict[str, torch.Tensor] = {}
             for model_buffers in reversed(watched):
                 copies |= model_buffers.copies()
             changed[seed] = copies
+        for seed, attributes in reversed(list(zip(self._seeds, self._attributes, strict=True))):
+            changed[seed] = {**changed[seed], **attributes.encode_for_snapshot()}
         return changed
 
     def changed_in_first(self) -> Buffers:
@@ -83,7 +105,7 @@ class BuiltModels:
     def attributes_of_first(self) -> dict[str, Any]:
         """Return the `ModuleAttributes.state_dict` of the first model."""
         if not self._attributes:
-            return {"changed": {}, "extra": {}}
+            return {"changed": {}, "encoded": {}, "extra": {}}
         return self._drop_other_stages(self._attributes[0].state_dict())
 
     def state_dict(self) -> dict[str, Any]:
@@ -91,13 +113,13 @@ class BuiltModels:
         buffers = {}
         for seed, watched in self._by_seed.items():
             buffers[seed] = [model_buffers.copies() for model_buffers in watched]
-        attributes = [self._drop_other_stages(of_model.state_dict()) for of_model in self._attributes or ()]
+        attributes = [self._drop_other_stages(of_model.state_dict()) for of_model in self._attributes]
         return {"buffers": buffers, "attributes": attributes}
 
     def merged(self, states: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
         """Build this rank's `state_dict` from those that ranks saved in another layout. Earlier `states` win."""
         buffers: dict[int, list[dict[str, Any]]] = {}
-        attributes: dict[str, dict[str, Any]] = {"changed": {}, "extra": {}}
+        attributes: dict[str, dict[str, Any]] = {"changed": {}, "encoded": {}, "extra": {}}
         for state in reversed(states):  # only the first model of each list is taken
             for seed, copies in state["buffers"].items():
                 of_first = copies[0] if copies else {}
@@ -120,8 +142,8 @@ class BuiltModels:
         for seed, watched in self._by_seed.items():
             for buffers, copies in zip(watched, state["buffers"][seed], strict=False):
                 buffers.load_(copies, self._device)
-        for attributes, saved in zip(self._attributes or (), state["attributes"], strict=False):
-            attributes.load_state_dict(saved)
+        for attributes, saved in zip(self._attributes, state["attributes"], strict=False):
+            attributes.load_state_dict(saved, self._device)
 
 
 _of_this_rank: ContextVar[BuiltModels | None] = ContextVar("built models", default=None)

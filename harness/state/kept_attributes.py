@@ -163,7 +163,7 @@ class KeptAttributes:
                     self._lend(item)  # a tuple cannot take a copy, but the item's contents are searched
         elif isinstance(value, list | deque | dict | set) and type(value).__module__ in ("builtins", "collections"):
             self._keep_items(value, undo)
-        elif _is_helper(value):
+        elif is_helper(value):
             self._lend(vars(value))  # its attributes are then restored like the items of any dict
 
     def _keep_items(self, container: list | deque | dict | set, undo: ExitStack) -> None:
@@ -181,7 +181,7 @@ def _is_large(tensor: torch.Tensor) -> bool:
     return not nn.parameter.is_lazy(tensor) and tensor.numel() * tensor.itemsize > _COPIED_BYTES
 
 
-def _is_helper(value: Any) -> bool:
+def is_helper(value: Any) -> bool:
     """Return whether an object is the user's or declares state. A library's logger or file must not be restored."""
     kind = type(value)
     if kind is SimpleNamespace:

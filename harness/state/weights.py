@@ -3,7 +3,7 @@
 | file | holds |
 |---|---|
 | model.safetensors | the `state_dict`; of a model of transformers, what `save_pretrained` writes, without adapters |
-| model.rest.safetensors | what that file lacks, such as adapters and buffers that are not persistent, if anything |
+| model.rest.safetensors | what that file lacks, if anything: adapters, buffers that are not persistent, attributes |
 | adapter_model.safetensors | the adapters as peft saves them |
 
 If model.safetensors has merged adapters, the folder `adapter` has these three files of the model as it was trained.
@@ -22,6 +22,8 @@ from torch import nn
 
 from harness.errors import UserError
 from harness.state import adapters
+from harness.state.attribute_values import SUFFIX, encode_attributes, load_attribute_
+from harness.state.attributes import LOADED
 from harness.state.buffers import dtype_for
 from harness.state.pretrained import base_of, converted, save_pretrained
 from harness.state.random_streams import forked_generators
@@ -40,7 +42,7 @@ def save_weights(
     """Write a model's files into a folder. The model is not changed.
 
     Args:
-        changed: the names of the buffers that training has changed.
+        changed: the names of the buffers and the encoded attributes that training has changed.
         home: the folder to which the files will be moved; None if they stay.
         is_original: see `adapters.save_adapter`.
 
@@ -52,6 +54,7 @@ def save_weights(
     base = base_of(model) if adapter or not adapters.configs_of(model) else None  # with None, the `state_dict` is saved
     buffers = {_strip_compile_prefix(name): buffer for name, buffer in model.named_buffers() if name in changed}
     rest = {name: buffer for name, buffer in buffers.items() if name not in state}
+    rest |= {_strip_compile_prefix(name): value for name, value in encode_attributes(model, changed).items()}
     try:
         if base is None:
             write(state, folder / FILE)
@@ -128,6 +131,7 @@ def load_weights_(model: nn.Module, path: Path, field: str = "weights.load", hin
     source = f"{field}={path}"
     saved = {_strip_compile_prefix(name): tensor for name, tensor in read(path, field).items()}
     rest = read(_locate_rest_file(path), field) if _locate_rest_file(path).exists() else {}
+    _load_attributes_(model, {name: rest.pop(name) for name in list(rest) if name.endswith(SUFFIX)}, source)
     for name, buffer in model.named_buffers():
         key = _strip_compile_prefix(name)
         saved_buffer = None if key in state else rest.pop(key, None)  # only buffers that are not persistent
@@ -161,6 +165,22 @@ def load_weights_(model: nn.Module, path: Path, field: str = "weights.load", hin
     with forked_generators():
         merged = adapters.merged_state(base, path.parent, read(_locate_adapter_file(path), field), source)
     _copy_values_(merged, into=base_state, required=state, source=f"{source}, with its adapters merged,", fix=fix)
+
+
+def _load_attributes_(model: nn.Module, encoded: Tensors, source: str) -> None:
+    """Load encoded attributes, and note their names, so that the model is saved with them even if they stay."""
+    modules = {_strip_compile_prefix(path): module for path, module in model.named_modules()}
+    device = next((weight.device for weight in model.parameters() if not weight.is_meta), torch.device("cpu"))
+    for key, value in encoded.items():
+        path, _, name = key.removesuffix(SUFFIX).rpartition(".")
+        if path not in modules:
+            continue
+        try:
+            load_attribute_(modules[path], name, value, device)
+        except (LookupError, RuntimeError, TypeError, ValueError) as error:
+            cause = f"{source} has an attribute {name} that does not fit the model ({error})"
+            raise UserError(f"{cause}: choose the problem that wrote it") from error
+        vars(modules[path])[LOADED] = (*vars(modules[path]).get(LOADED, ()), name)
 
 
 def _copy_values_(values: Tensors, into: Tensors, required: Tensors, source: str, fix: str) -> None:

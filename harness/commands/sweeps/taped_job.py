@@ -163,6 +163,7 @@ def _intercept_evaluations(live: Any, intercept: Callable[[Hashable, Callable[[]
         return intercept("initial", partial(method, seeds))
 
     live._evaluate_row = partial(evaluate_point, live._evaluate_row)
+    live._test_point = partial(evaluate_point, live._test_point)
     live._points.evaluate = partial(evaluate_point, live._points.evaluate)
     live.evaluator.initial_metrics = partial(evaluate_initial, live.evaluator.initial_metrics)
 

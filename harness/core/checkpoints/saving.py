@@ -4,12 +4,13 @@
 |---|---|
 | model.<name> | the model's `state_dict`: the weights that would be evaluated |
 | training.<name> | the weights at which a schedule-free optimizer trains |
-| buffers.<name> | buffers that have changed and that the `state_dict` lacks |
+| buffers.<name> | buffers that have changed and that the `state_dict` lacks, and encoded attributes |
 | optimizer.state.<name>.<key>, optimizer.param_groups.<number>.<option> | the optimizer |
 """
 
 import math
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -89,7 +90,7 @@ class ModelSaver:
             "has_finite_weights": is_finite([[item.value for item in weights], snapshot_values]),
             "is_finite": is_finite([[item.value for item in optimizer], own, changed]),
             "groups": {} if named is None else named.groups(),
-            "changed": [*changed, *attributes["changed"], *attributes["extra"]],  # only their names
+            "changed": [*changed, *chain(*attributes.values())],  # only their names
             # State in a rank's own file cannot be loaded in another layout.
             "unmovable": [name for name, state in own.items() if not _is_empty(state)],
             "part_states": part_states or {},

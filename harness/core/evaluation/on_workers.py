@@ -28,6 +28,7 @@ from harness.core.evaluation.final_weights import write_models
 from harness.core.evaluation.gathering import Gathering, Shards, from_all_workers
 from harness.environment.patching import patch
 from harness.environment.whole_files import add_files
+from harness.errors import UserError
 from harness.inspection.eager import eager
 from harness.problems.base import Problem
 from harness.problems.evaluation.share import EvaluationShare
@@ -88,7 +89,19 @@ class WorkerEvaluator:
         Raises:
             Abandoned: if the run is asked to stop during an evaluation other than its last.
         """
-        should_stop = (lambda: False) if is_last else self._should_stop
+        return self._evaluate(self._problem, shards, buffers, (lambda: False) if is_last else self._should_stop)
+
+    def test_final_model(self, shards: Shards, buffers: Buffers) -> Metrics | str:
+        """Return the metrics on the whole test set, or the text of the error that a further sample has caused."""
+        try:
+            return self._evaluate(self._problem._copy_for_summary(), shards, buffers, lambda: False)
+        except Exception as error:
+            if self._problem.shares_evaluation and not isinstance(error, UserError):  # others may not have this error
+                raise
+            Gathering(self._place, self._likes, shards, self._device).finish()
+            return f"{type(error).__name__}: {error}"
+
+    def _evaluate(self, problem: Problem, shards: Shards, buffers: Buffers, should_stop: Callable[[], bool]) -> Metrics:
         gathering = Gathering(self._place, self._likes, shards, self._device, should_stop)
         rank = self._place.rank
         metrics = {}
@@ -98,7 +111,7 @@ class WorkerEvaluator:
         if rank == 0 or self._problem.shares_evaluation:
             lazy_model = self._build_lazy_model(gathering, buffers, is_saved=False)
             with lazy_model as model, read_for_forward(model), share.active():
-                metrics = self._problem.evaluate(model)
+                metrics = problem.evaluate(model)
         gathering.finish()
         return {key: float(value) for key, value in metrics.items()}
 

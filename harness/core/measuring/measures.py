@@ -18,6 +18,7 @@ SKETCHES = "sketches of rank "  # the hashes of the samples that it has read fro
 LOSS_WARNING = "loss warning of rank "  # a warning that a term of the loss lacks a weight
 DATA_WARNING = "data warning of rank "  # a warning that its process has made other samples than are evaluated
 PLAN_WARNING = "plan warning of rank "  # a warning that the tensor plan may no longer fit
+FINAL_TEST = "final test"  # the workers' metrics on the whole test set, or the text of an error; no key of the summary
 # These are keys of the run's summary.
 OTHER_SAMPLES = "data/other_samples"  # the first `DATA_WARNING`
 OVERLAP = "data/overlap"  # the estimated fraction of a divided stream's samples that several readers got

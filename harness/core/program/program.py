@@ -94,6 +94,7 @@ class Program:
         evaluates_on_workers: whether the workers evaluate the model together, instead of sending snapshots.
         weights_folder: the folder into which evaluating workers write the final model; None if the model is not saved.
         logs_folder: the run's folder, where evaluating workers keep what metrics pass to `wandb.log`, or None.
+        tests_final_model: whether the final model is evaluated once more, on the whole test set.
         knows_initial_metrics: whether an earlier execution has evaluated the initial model.
         loader: how workers read their batches.
         chunk_growth: the largest chunk, as a fraction of the samples so far; None for no such limit.
@@ -131,6 +132,7 @@ class Program:
     steering_metrics: Sequence[str] = field(default=(), kw_only=True)
     round_limit: RoundLimit | None = field(default=None, kw_only=True)
     timetable: Attendance | None = field(default=None, kw_only=True, compare=False)
+    tests_final_model: bool = False
 
     def count_samples_left(self, samples: int, rounds: int) -> int:
         """Return what is left of the budget after these samples and rounds; 0 if no further round may begin."""

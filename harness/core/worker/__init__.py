@@ -56,6 +56,7 @@ from harness.errors import UserError, require
 from harness.inspection.losses.graph import collect_warnings
 from harness.problems.base import Problem
 from harness.problems.batch import Samples, read_by
+from harness.problems.changed_attributes import get_attribute_roles
 from harness.problems.native_loss import PassesTaken, note_passes
 from harness.state.building import BuiltModels, keep_built_models
 from harness.state.kept_attributes import list_owners
@@ -307,7 +308,8 @@ class Worker:
         algorithm = program.algorithm
         self.state._start.begin_setup()
         saves = program.attempt.folder is not None
-        models = BuiltModels(self.clock.paused, frozen_too=not algorithm.splits_model, attributes_too=saves)
+        roles = get_attribute_roles(program.problem)
+        models = BuiltModels(self.clock.paused, not algorithm.splits_model, attributes_too=saves, roles=roles)
         self.state._runtime[MODELS] = models
         with (
             models.watching(),

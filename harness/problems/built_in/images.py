@@ -107,6 +107,11 @@ class ImageClassification(Layered):
         stats = [file.stat() for file in self._files]
         return " ".join(f"{stat.st_size} {stat.st_mtime_ns}" for stat in stats)
 
+    @property
+    @override
+    def _has_partial_curves(self) -> bool:
+        return len(self._sets[1]) > count_tested_samples(self, self.evaluated_samples)
+
     @override
     def notices(self) -> list[str]:
         return note_untested_samples(self, self.evaluated_samples, len(self._sets[1]))  # the test set's size

@@ -112,6 +112,11 @@ class MNIST1D(Layered):
     def evaluate_ensemble(self, models: Sequence[nn.Module]) -> dict[str, float]:
         return self.evaluate(MeanProbability(models))
 
+    @property
+    @override
+    def _has_partial_curves(self) -> bool:
+        return self.test_samples > count_tested_samples(self, self.evaluated_samples)
+
     @override
     def notices(self) -> list[str]:
         return note_untested_samples(self, self.evaluated_samples, self.test_samples)

@@ -111,10 +111,18 @@ class CharacterTransformer(LanguageModel):
         stat = self._file.stat()
         return f"{stat.st_size} {stat.st_mtime_ns}"
 
+    @property
+    @override
+    def _has_partial_curves(self) -> bool:
+        return self._num_test_windows > count_tested_samples(self, self.evaluated_samples)
+
     @override
     def notices(self) -> list[str]:
-        size = self._count_windows(len(self._text[0]) - self._held_out_from)
-        return super().notices() + note_untested_samples(self, self.evaluated_samples, size)
+        return super().notices() + note_untested_samples(self, self.evaluated_samples, self._num_test_windows)
+
+    @property
+    def _num_test_windows(self) -> int:
+        return self._count_windows(len(self._text[0]) - self._held_out_from)
 
     def _read_evaluation_batches(self, begin: int, end: int, most: int) -> Iterator[tuple[torch.Tensor, ...]]:
         samples = evenly(self._count_windows(end - begin), most)

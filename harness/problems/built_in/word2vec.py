@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import Annotated, ClassVar, override
+from typing import Annotated, ClassVar, Self, override
 
 import numpy as np
 import torch
@@ -162,6 +162,17 @@ class Word2Vec(Problem):
     @override
     def data_version(self) -> str:
         return self._stamp_file() + (" with pooled negatives" if isinstance(self._sets.train, PackedPairs) else "")
+
+    @override
+    def _copy_for_summary(self) -> Self:
+        whole = super()._copy_for_summary()
+        vars(whole).pop("_evaluated", None)
+        return whole
+
+    @property
+    @override
+    def _has_partial_curves(self) -> bool:
+        return len(self._sets.test) > count_tested_samples(self, self.evaluated_samples)
 
     @override
     def notices(self) -> list[str]:

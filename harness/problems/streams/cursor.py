@@ -84,11 +84,16 @@ class Cursor:
 
     def first_pass(self, most: int) -> list[Any]:
         """Return up to `most` first samples of a new cursor; fewer if the first pass ends before."""
-        with self._activate():
-            samples = [self._next()]
-            while len(samples) < most and (sample := self._read_within_pass()) is not _END:
-                samples.append(sample)
+        samples: list[Any] = []
+        self.visit_first_pass(most, samples.append)
         return samples
+
+    def visit_first_pass(self, most: int, visit: Callable[[Any], None]) -> None:
+        """Pass the samples of `first_pass` to a function, one at a time."""
+        with self._activate():
+            visit(self._next())
+            while self.position < most and (sample := self._read_within_pass()) is not _END:
+                visit(sample)
 
     def _advance(self, window_size: int) -> None:
         if self._failure is not None:

@@ -57,6 +57,7 @@ class Stream:
     Attributes:
         length: the number of samples in an epoch; None if neither the dataset nor the user has stated it.
         pass_samples: the number of samples in the first pass; None until this process has read to its end.
+        sample_bytes: the mean memory of the first samples.
         may_be_a_shard: whether the dataset asks for its rank but not for the number of ranks, as `files[rank]` does.
         may_divide: whether there is a sign that the dataset can be divided.
         must_repeat: whether a copy with other first samples is an error.
@@ -97,8 +98,8 @@ class Stream:
         self._repetitions = 0 if make_divided else REPETITIONS  # for `is_repeatable`; our own datasets do not shuffle
         asks_for_rank = cursor.group.gave_rank or self._sets_variables
         self.may_divide = bool(make_divided) or has_library or asks_for_rank
-        sample_bytes = 1 + sum(fingerprint.num_bytes for fingerprint in self._first) // len(self._first)
-        self._kept = min(_WINDOW_SAMPLES, _WINDOW_BYTES // sample_bytes)  # the number of samples in a cursor's window
+        self.sample_bytes = 1 + sum(fingerprint.num_bytes for fingerprint in self._first) // len(self._first)
+        self._kept = min(_WINDOW_SAMPLES, _WINDOW_BYTES // self.sample_bytes)  # the samples in a cursor's window
 
     def __getstate__(self) -> dict[str, Any]:
         return {name: value for name, value in vars(self).items() if name != "_head"} | {"_cursors": [], "shares": {}}
@@ -151,7 +152,7 @@ class Stream:
         if len(self._head) < len(self._first):  # reading the head compares it, but it may be too short
             self.skip_to(len(self._first))
         for _ in range(self._repetitions):
-            cursor = self._open_cursor()
+            cursor = self.open_cursor()
             cursor.first_pass(len(self._first))
             self._check_repetition(cursor)
         return not self._has_differed
@@ -178,12 +179,12 @@ class Stream:
 
     def batches(self, size: int) -> Iterator[list[Any]]:
         """Yield all samples without end, in lists of this size."""
-        cursor = self._open_cursor()
+        cursor = self.open_cursor()
         return (cursor.read(range(start, start + size), 1) for start in count(0, size))
 
     @cached_property
     def _head(self) -> list[Any]:
-        cursor = self._open_cursor()
+        cursor = self.open_cursor()
         head = cursor.first_pass(min(self._head_samples, self.length or self._head_samples))
         self.pass_samples = self.pass_samples or cursor.pass_samples
         self._check_repetition(cursor)
@@ -195,7 +196,7 @@ class Stream:
         RANK and WORLD_SIZE are set only for a dataset that fails without them: others may infer that torchrun runs.
         """
         try:
-            cursor = self._open_cursor()
+            cursor = self.open_cursor()
             self.length = epoch_samples or _ask_for_length(cursor)
             self._first = list(map(Fingerprint.of, cursor.first_pass(_COMPARED)))
         except UserError as error:
@@ -224,9 +225,11 @@ class Stream:
             self._cursors.remove(furthest)
             return furthest
         del self._cursors[: -threading.active_count()]  # keep one cursor per thread, the most recently used ones
-        return self._open_cursor()
+        return self.open_cursor()
 
-    def _open_cursor(self) -> Cursor:
+    def open_cursor(self) -> Cursor:
+        """Return a new reader of the whole stream, at its start."""
+
         def make_seeded() -> Any:
             return seed_webdataset(self._make(), self._seed)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from harness.records import mixed_loss
+from harness.records import curve_samples, mixed_loss
 from harness.records.migrations import formats, unrecorded_defaults
 from harness.records.migrations.formats import MANIFEST_FORMAT, Release, check_format, make_read_error, read_release
 from harness.records.migrations.names import rename_classes_
@@ -157,6 +157,13 @@ def _state_pooled_loss_(manifest: Manifest) -> None:
         manifest.setdefault(mixed_loss.KEY, mixed_loss.POOLED)
 
 
+def _state_first_test_samples_(manifest: Manifest) -> None:
+    """State that the curves of a run with checkpoints have a test stream's first samples, and any `collate_fn`."""
+    problem = manifest["config"].get("problem") or {}
+    if "num_samples" in manifest and (problem.get("test_dataset") or problem.get("test_split")):
+        manifest.setdefault(curve_samples.KEY, curve_samples.FIRST)
+
+
 def _count_hosts_(manifest: Manifest) -> None:
     """State the number of hosts, which the run has only listed at its end."""
     if hosts := manifest.get("facts", {}).get("hosts"):
@@ -181,4 +188,5 @@ STEPS: tuple[tuple[Release, Callable[[Manifest], None]], ...] = (
     ((0, 13), _state_pooled_loss_),
     ((0, 14), _count_hosts_),
     ((0, 20), _add_class_defaults_),
+    ((0, 22), _state_first_test_samples_),
 )

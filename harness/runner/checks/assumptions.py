@@ -13,11 +13,15 @@ The tests miss an attribute that changes only later in the training. If a loss b
 later, the run fails at its end, and any other late use of that model is missed.
 """
 
+from algorithms.parts.servers.algorithm import ServerAlgorithm
 from harness.errors import UserError
+from harness.problems.changed_attributes import find_changed_attributes
 from harness.problems.users.custom.eval_mode import try_eval_mode
+from harness.problems.users.custom.random_test_set import find_test_randomness
 from harness.problems.users.custom.supervised import Supervised
-from harness.runner.evaluation.code_caveats import describe_sharing, list_code_caveats
+from harness.runner.evaluation.code_caveats import SAVE_STATE, describe_sharing, join_names, list_code_caveats
 from harness.runner.setup import Setup
+from harness.state.loss_state import LOSS_PATH
 from harness.state.model_copies import NEW_MODEL
 
 
@@ -31,4 +35,21 @@ def check_assumptions(setup: Setup) -> list[str]:
         refusal = try_eval_mode(problem).refusal
         if refusal:
             raise UserError(refusal)
+        if find_test_randomness(problem).setting == "collate_fn" and not problem._has_old_test_samples:
+            cause = "problem.collate_fn is random, and the test samples cannot simply be stacked in its place"
+            fix = "set problem.test_collate_fn to a function that does not augment, or to the same one to test with it"
+            raise UserError(f"{cause}: {fix}")
+    _check_evaluated_attributes(setup)
     return [caveat.text for caveat in list_code_caveats(problem)]
+
+
+def _check_evaluated_attributes(setup: Setup) -> None:
+    """Refuse a model whose outputs in eval mode depend on a trained attribute that its snapshots would lack."""
+    attributes = find_changed_attributes(setup.problem)
+    if missed := join_names([name for name in attributes.missed if not name.startswith(LOSS_PATH)]):
+        raise UserError(f"training changes {missed}, whose object the evaluated model cannot get: {SAVE_STATE}")
+    evaluated = join_names([name for name in attributes.evaluated if not name.startswith(LOSS_PATH)])
+    # The workers of a `ServerAlgorithm` take the snapshots. Other servers take them of a model that never runs.
+    if evaluated and setup.algorithm.servers() and not isinstance(setup.algorithm, ServerAlgorithm):
+        cause = f"the server of algorithm={setup.choices['algorithm']} gets only parameters and buffers"
+        raise UserError(f"training changes {evaluated}, but {cause}: keep that state in a tensor, with register_buffer")

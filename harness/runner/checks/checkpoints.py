@@ -2,7 +2,7 @@
 
 from harness.errors import UserError
 from harness.problems.changed_attributes import find_changed_attributes
-from harness.runner.evaluation.code_caveats import join_names
+from harness.runner.evaluation.code_caveats import SAVE_STATE, join_names
 from harness.runner.setup import Setup
 
 
@@ -30,12 +30,10 @@ def check_checkpoint_settings(setup: Setup) -> list[str]:
         return [f"{settings[0]} without checkpoint.every_s or checkpoint.every_epochs: {effect}"]
     if reason := _explain_no_checkpoints(setup):
         raise UserError(f"{settings[0]} cannot be set, since {reason}")
-    unsaved = join_names(find_changed_attributes(setup.problem).unsaved)
-    if not unsaved:
-        return []
-    fix = "if later steps depend on that, give the module the methods get_extra_state and set_extra_state"
-    cause = f"training changes {unsaved}, which checkpoints do not save, so a resumed run begins with the initial value"
-    return [f"{cause}: {fix}"]
+    if unsaved := join_names(find_changed_attributes(setup.problem).unsaved):
+        cause = f"training changes {unsaved}, whose object a checkpoint cannot restore"
+        raise UserError(f"{settings[0]} cannot be set, since {cause}: {SAVE_STATE}")
+    return []
 
 
 def refuse_checkpoints(setup: Setup, reason: str) -> None:

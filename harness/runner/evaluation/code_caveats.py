@@ -4,10 +4,13 @@ from collections.abc import Iterator, Sequence
 
 from harness.problems.base import Problem
 from harness.problems.changed_attributes import ChangedAttributes, find_changed_attributes
+from harness.problems.users.custom.random_test_set import find_test_randomness
 from harness.problems.users.custom.supervised import Supervised
 from harness.state.loss_state import LOSS_PATH
 from harness.state.model_copies import NEW_MODEL
 from harness.terminal.caveats import Caveat
+
+SAVE_STATE = "keep that state in numbers or tensors, or give its module the methods get_extra_state and set_extra_state"
 
 
 def list_code_caveats(problem: Problem) -> list[Caveat]:
@@ -17,25 +20,17 @@ def list_code_caveats(problem: Problem) -> list[Caveat]:
     if sharing:
         caveats.append(Caveat("evaluation", f"{sharing}, so the initial loss may be wrong", NEW_MODEL))
     caveats += _describe_attributes(find_changed_attributes(problem))
-    setting = problem.find_random_test_setting() if isinstance(problem, Supervised) else ""
+    setting = find_test_randomness(problem).setting if isinstance(problem, Supervised) else ""
     if setting:
         sentence = f"problem.{setting} is random, so eval/* are measured on augmented test samples"
-        fix = "give the test set no random transform"
-        if setting == "collate_fn":
-            fix = "set problem.test_collate_fn, for example to torch.utils.data.default_collate"
-        caveats.append(Caveat("evaluation", sentence, fix))
+        caveats.append(Caveat("evaluation", sentence, "give the test set no random transform"))
     return caveats
 
 
 def _describe_attributes(attributes: ChangedAttributes) -> Iterator[Caveat]:
-    """Yield caveats on the attributes that training changes: first the model's, and then those of the loss object."""
-    missed = attributes.missed  # the evaluated loss depends on these attributes, but evaluations miss their changes
-    model_names = join_names([name for name in missed if not name.startswith(LOSS_PATH)])
-    if model_names:
-        sentence = f"training changes {model_names}, but the evaluated and the saved model lack that change"
-        yield Caveat("evaluation", sentence, "keep such state in a tensor, with register_buffer")
+    """Yield a caveat on the attributes of the loss object that training changes."""
     changed_in_loss = [name for name in attributes.changed if name.startswith(LOSS_PATH)]
-    loss_names = join_names([name for name in changed_in_loss if name in missed])
+    loss_names = join_names([name for name in changed_in_loss if name in attributes.missed])
     if changed_in_loss and attributes.is_loss_shared:
         name = changed_in_loss[0]
         sentence = f"training changes {name}, and the baselines and all ranks in one process share that loss"

@@ -32,7 +32,15 @@ from harness.runner.evaluation.evaluated_points import EvaluatedPoints
 from harness.runner.evaluation.measured import MeasuredColumns
 from harness.runner.evaluation.probes import Probes
 from harness.runner.evaluation.replicas import evaluate_replicas
-from harness.runner.evaluation.snapshots import CPU, Evaluator, Point, add_in_flight, group_by_point, stamp_point
+from harness.runner.evaluation.snapshots import (
+    CPU,
+    Evaluator,
+    Point,
+    add_in_flight,
+    group_by_point,
+    join_snapshots,
+    stamp_point,
+)
 from harness.runner.evaluation.waiting_points import Key, WaitingPoints, make_key
 from harness.runner.program.evaluation_place import EvaluationPlan, plan_evaluation
 from harness.runner.setup import Setup
@@ -322,6 +330,24 @@ class Live(Monitor):
         self._waiting.clear()
         num_unevaluated = sum(make_key(point) not in self._metrics for point in points)
         return (num_unevaluated if self.trains else 0), failure
+
+    def test_final_model(self, label: str) -> Mapping[str, float] | str:
+        """Return the last model's metrics on the whole test set, or the text of an error that a further sample causes.
+
+        Raises:
+            KeyboardInterrupt: if the run is asked to stop meanwhile.
+        """
+        with self._console.phase(label, 1, of="evaluations on the whole test set", rate="") as update:
+            update(0)
+            try:
+                return self._test_point(self.last)
+            except KeyboardInterrupt, Cancelled:
+                raise KeyboardInterrupt("while the final model was evaluated") from None
+            except Exception as error:
+                return f"{type(error).__name__}: {error}"
+
+    def _test_point(self, point: Point) -> dict[str, float]:
+        return self.evaluator.test_final_model(join_snapshots(point)[0])
 
     def _keep_rows(self, rows: Sequence[Row], probes: Sequence[Row], samples: int) -> None:
         """Discard the rows and probes after a checkpoint's sample count."""

@@ -21,6 +21,7 @@ from harness.environment.system import return_freed_memory
 from harness.inspection.eager import eager
 from harness.problems.base import Problem
 from harness.runner.data_turns import take_turn_to_use
+from harness.state.attribute_values import encode_attributes
 from harness.state.buffers import Buffers, joined_buffers, load_buffers_, mean_buffers
 from harness.state.parameters import flat_parameters, load_parameters_, trainable
 from harness.state.random_streams import forked_generators
@@ -68,9 +69,10 @@ class Evaluator:
             model, initial = self._get_model(seed, copy_number=seeds[:row].count(seed))
             load_parameters_(model, rows[row].to(self._device))
             changed = {name: buffer.to(self._device) for name, buffer in seen.buffers.get(seed, {}).items()}
-            # Training may have changed frozen parameters too. Save their initial values, for snapshots without changes.
+            # Frozen parameters and attributes may change too. Save their initial values, for snapshots without changes.
             if frozen := changed.keys() - initial.keys():
                 initial |= {name: value.detach().clone() for name, value in model.named_parameters() if name in frozen}
+                initial |= {name: value.to(self._device) for name, value in encode_attributes(model, frozen).items()}
             load_buffers_(model, {**initial, **changed})
             models.append(model)
         return models
@@ -85,6 +87,11 @@ class Evaluator:
             return dict(seen.metrics)
         with catch_logs(self.folder, None if seen.is_probe else seen.samples):
             return self._evaluate_models(self.models(seen))
+
+    def test_final_model(self, seen: Observation) -> dict[str, float]:
+        """Return the metrics of a snapshot on the whole test set."""
+        with catch_logs():  # the last row has logged this model's pictures
+            return self._evaluate_models(self.models(seen), self._problem._copy_for_summary())
 
     def look_ahead(self, coming: Sequence[Point]) -> None:
         """Begin to evaluate the next point and those after it, if the problem can do that in one pass over its data."""
@@ -122,9 +129,9 @@ class Evaluator:
             self._built[seed, copy_number] = model, {name: buffer.clone() for name, buffer in model.named_buffers()}
         return self._built[seed, copy_number]
 
-    def _evaluate_models(self, models: Sequence[nn.Module]) -> dict[str, float]:
+    def _evaluate_models(self, models: Sequence[nn.Module], problem: Problem | None = None) -> dict[str, float]:
         """Return the metrics of a model or an ensemble. The random seed is fixed, so that the metrics repeat."""
-        problem = self._problem
+        problem = problem or self._problem
         with (
             take_turn_to_use(problem),
             torch.no_grad(),

@@ -13,6 +13,7 @@ from harness.calibration.in_use import restore_calibration_
 from harness.environment.hidden import scrubbed
 from harness.errors import Diverged, Unexpected, UserError
 from harness.records.canonical import to_json
+from harness.records.curve_samples import keep_curve_samples
 from harness.records.file_system import check_file_system
 from harness.records.jobs import AUTO
 from harness.records.manifest import RunInfo
@@ -161,7 +162,8 @@ class RunFolder:
         """Return the setup with the stored run's settings, and with its way to evaluate the loss."""
         earlier = self._read_earlier(setup)
         setup, self._notes = restore_settings(self._config, setup, earlier)
-        return replace(setup, problem=keep_definition(setup.problem, earlier.manifest()))
+        manifest = earlier.manifest()
+        return replace(setup, problem=keep_curve_samples(keep_definition(setup.problem, manifest), manifest))
 
     def _restore_steps(self, setup: Setup) -> Setup:
         """Return the setup with the step times that the run has recorded, unless `hardware.compute` has changed."""

@@ -20,6 +20,7 @@ from harness.core.contract.observation import Observation
 from harness.core.contract.place import Place
 from harness.core.evaluation.gathering import Abandoned, Shards
 from harness.core.evaluation.on_workers import Metrics, WorkerEvaluator
+from harness.core.measuring.measures import FINAL_TEST, Conclusion
 from harness.core.program.program import Program
 from harness.core.user_logs.logged import catch_logs
 from harness.core.worker.observing.observer import Observer
@@ -101,6 +102,16 @@ class EvaluatingObserver(Observer):
             if milestone is not None:
                 self._reported = self.samples
                 self._share_metrics(stamp.metrics or {})
+            if is_last and self._program.tests_final_model:
+                self._test_final_model()
+
+    def _test_final_model(self) -> None:
+        """Evaluate the model on the whole test set, for the summary."""
+        with self.point.entered(), catch_logs():  # the last row has logged this model's pictures
+            shards, buffers, _ = self._collect_run_model()
+            result = self._evaluator.test_final_model(shards, buffers)
+        if self._place.rank == 0:
+            self._place.measures[FINAL_TEST] = Conclusion(result)
 
     def _share_metrics(self, metrics: Mapping[str, float]) -> None:
         """Give all workers rank 0's values of the metrics that steer the run."""

@@ -9,6 +9,7 @@ from harness.core.contract.place import Place
 from harness.core.measuring.measures import CHECKSUMS, PLAN_WARNING, Conclusion
 from harness.core.program.program import Program
 from harness.errors import UserError, guard_optional_check
+from harness.state.attribute_values import SUFFIX
 from harness.state.attributes import Counters, counters
 from harness.state.buffers import checksum
 from harness.state.building import changed_buffers
@@ -141,7 +142,7 @@ class ModelWatch:
         with guard_optional_check():
             changed_counters = dict(counters(self._modules.items()).items() - self._counters.items())
         self._modules = {}
-        buffers = [name for copies in changed_buffers().values() for name in copies]
+        buffers = [name for copies in changed_buffers().values() for name in copies if not name.endswith(SUFFIX)]
         workers = program.workers(self._place.num_workers)
         epochs = program.budget_samples / program.problem.num_samples
         program.algorithm.check_again(program.problem, workers, epochs, buffers, changed_counters)

@@ -21,6 +21,7 @@ from harness.core.worker.observing.observer import Observer
 from harness.core.worker.observing.points import Points
 from harness.core.worker.saving.checkpointer import Checkpointer
 from harness.core.worker.saving.limits import Limits
+from harness.core.worker.saving.names import MODELS
 from harness.core.worker.saving.tracked import Tracked
 from harness.core.worker.untimed.start import Start
 from harness.errors import UserError
@@ -104,8 +105,8 @@ class State:
         """Save these objects in every checkpoint. If the run resumes, restore them in place now.
 
         Call it before the first batch. The harness itself tracks the order of samples, the model's buffers and the
-        random generators. It also saves the modules' `get_extra_state`, and their attributes that are numbers, tensors
-        or generators, and the attributes of `problem.loss`. It does not save state that a map-style dataset keeps.
+        random generators. It also saves the modules' attributes and `get_extra_state`, and the attributes of
+        `problem.loss`. It does not save state that a map-style dataset keeps.
 
         Args:
             objects: tensors, generators, objects with torch's `state_dict` and `load_state_dict`, or lists and dicts of
@@ -161,7 +162,7 @@ class State:
         loops over `intervals()` on all ranks: `worker.batches` then ends with each interval, and so must all
         communication. The first call ends the rank's set-up.
         """
-        self._start.end_setup()
+        self._end_setup()
         if not self._has_intervals or self._is_in_interval:  # an inner loop has only the outer loop's interval
             yield
             return
@@ -198,6 +199,11 @@ class State:
         if is_due:
             self._place.add("cuts", 1)
         return is_due
+
+    def _end_setup(self) -> None:
+        if MODELS in self._runtime:
+            self._runtime[MODELS].begin_training()
+        self._start.end_setup()
 
     def _begin_interval(self) -> None:
         self._is_in_interval = True
@@ -262,7 +268,7 @@ class State:
             return self.intervals()
         if self._checkpointer is not None:
             raise UserError("with servers, `train` and `serve` must loop over worker.state.intervals() for checkpoints")
-        self._start.end_setup()
+        self._end_setup()
         return iter([None])  # one interval, with no barrier at its end
 
     def _finish(self) -> None:

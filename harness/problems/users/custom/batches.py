@@ -85,6 +85,13 @@ class Batches:
         *arguments, target = self.read_leaves(indices)
         return tuple(arguments), {}, target
 
+    def read_from(
+        self, read_samples: Callable[[list[int]], list[Any]], indices: list[int]
+    ) -> tuple[tuple, dict[str, Any], Any]:
+        """Do what `read` does, with another reader of the same stream."""
+        reseed_(self._generators)
+        return self.collate(read_samples(indices), indices)
+
     def read_leaves(self, indices: list[int]) -> list[torch.Tensor]:
         """Return the tensors of `read` as a flat list."""
         if not self.columns:

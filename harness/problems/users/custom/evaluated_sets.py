@@ -1,7 +1,8 @@
 """Chooses the samples and the batches on which `problem=custom` is evaluated. `evaluation.py` measures them."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import torch
@@ -11,28 +12,41 @@ from harness.environment.torch_private import tree_map
 from harness.inspection.losses.reductions import outside_of_loss
 from harness.problems.evaluation.classes import subset
 from harness.problems.evaluation.share import current_share
-from harness.problems.evaluation.tested_samples import count_tested_samples, note_untested_samples
+from harness.problems.evaluation.tested_samples import (
+    FOR_SUMMARY,
+    FOR_TARGET,
+    count_tested_samples,
+    note_untested_samples,
+)
+from harness.problems.streams.fair_sample import FairSample, InOrder
 from harness.problems.streams.stream import Stream
 from harness.problems.users.custom.evaluation import measure
 from harness.problems.users.custom.first_batch import try_first_batch
+from harness.problems.users.custom.random_test_set import find_test_randomness
 from harness.state.batch_objects import unwrap_row
 
 if TYPE_CHECKING:
     from harness.problems.users.custom.supervised import Supervised
 
 EVALUATION_BYTES = 2**24  # a batch of evaluation grows until its forward pass allocates this much
+KEPT_BYTES = 2**30  # of a test stream, a target keeps no more than this beyond `evaluated_samples`
+
+type Read = Callable[[list[int]], tuple[tuple, dict[str, Any], Any]]  # as `Batches.read`
 
 
 @torch.no_grad()
 def evaluate_set(problem: Supervised, model: nn.Module, name: str, metrics: Mapping[str, Any]) -> dict[str, float]:
     """Return the loss and the metrics of a fixed random subset of "dataset" or "test_dataset"."""
     batches = problem._batches(name)
-    most = problem.evaluated_samples if name == "dataset" else count_tested_samples(problem, problem.evaluated_samples)
-    samples = subset(len(batches.dataset), most, problem.seed)
+    if name == "dataset":
+        samples = subset(len(batches.dataset), problem.evaluated_samples, problem.seed)
+        read: Read = batches.read
+    else:
+        samples, read = _choose_test_samples(problem)
     device = next(model.parameters()).device
 
     def compute(part: torch.Tensor) -> tuple[torch.Tensor, Any, Any]:
-        batch = outside_of_loss(batches.read, part.tolist())  # a mean in the dataset's code is no term of the loss
+        batch = outside_of_loss(read, part.tolist())  # a mean in the dataset's code is no term of the loss
         args, kwargs, targets = tree_map(lambda row: unwrap_row(row.to(device)), batch)
         return problem._compute_batch(model, args, kwargs, targets)
 
@@ -47,23 +61,67 @@ def evaluate_set(problem: Supervised, model: nn.Module, name: str, metrics: Mapp
         return measure(compute, parts, terms, metrics, batches.field)
 
 
+def has_partial_curves(problem: Supervised) -> bool:
+    """Return whether the curves use other test samples than the summary."""
+    if not problem.test_dataset or problem.is_fake:
+        return False
+    return problem._has_old_test_samples or _count_curve_samples(problem) < _count_test_samples(problem)
+
+
 def list_test_set_notes(problem: Supervised) -> list[str]:
     """Return a note if only a part of the test set is evaluated, and one if that part may differ between runs."""
     if not problem.test_dataset or problem.is_fake:
         return []
     dataset = problem._batches("test_dataset").dataset
-    size = len(dataset)
-    most = problem.evaluated_samples
-    notes = []
-    if size and problem.has_test_target:  # the run's target is a test metric, for which more than `most` are evaluated
-        is_cut = isinstance(dataset, Stream) and size == most  # a stream's `len` stops at `most`: its size is unknown
-        notes += note_untested_samples(problem, most, None if is_cut else size)
-    elif size > most:
-        warning = f"eval/* are measured on {most:,} of the {size:,} samples of problem.test_dataset"
-        notes.append(f"{warning}: for all of them set problem.evaluated_samples={size}")
-    if isinstance(dataset, Stream) and not dataset.is_repeatable:
-        notes.append("problem.test_dataset has no seed, so runs may measure eval/* on different samples")
+    size = _count_test_samples(problem)
+    kept = _count_curve_samples(problem)
+    notes = note_untested_samples(problem, problem.evaluated_samples, size)
+    if problem.has_test_target and kept < min(size, count_tested_samples(problem, problem.evaluated_samples)):
+        fix = "for more, raise problem.evaluated_samples"
+        notes = [f"the target is measured on the {kept:,} samples of the test stream that are kept in memory: {fix}"]
+    if isinstance(dataset, Stream) and kept < size and not dataset.is_repeatable:
+        notes.append("problem.test_dataset has no seed, so the curves of eval/* use other samples in each run")
     return notes
+
+
+def _choose_test_samples(problem: Supervised) -> tuple[torch.Tensor, Read]:
+    """Return the indices of the test samples to evaluate, and the function that reads a batch of them."""
+    batches = problem._batches("test_dataset")
+    dataset = batches.dataset
+    most = count_tested_samples(problem, problem.evaluated_samples)
+    if problem._has_old_test_samples and not problem._reads_whole_test_set:
+        return subset(len(dataset), most, problem.seed), batches.read
+    if find_test_randomness(problem).stacks:
+        batches = replace(batches, collate_fn=None)
+    if not isinstance(dataset, Stream):
+        return subset(len(dataset), most, problem.seed), batches.read
+    sample = _draw_fair_sample(problem, dataset)
+    if problem._reads_whole_test_set:
+        return torch.arange(min(sample.num_read, most)), partial(batches.read_from, InOrder(dataset).read)
+    return torch.tensor(sample.positions), partial(batches.read_from, sample.read)
+
+
+def _count_test_samples(problem: Supervised) -> int:
+    dataset = problem._batches("test_dataset").dataset
+    return _draw_fair_sample(problem, dataset).num_read if isinstance(dataset, Stream) else len(dataset)
+
+
+def _count_curve_samples(problem: Supervised) -> int:
+    """Return the largest number of test samples that the curves use."""
+    dataset = problem._batches("test_dataset").dataset
+    most = problem.evaluated_samples * (FOR_TARGET if problem.has_test_target else 1)
+    if isinstance(dataset, Stream):
+        return min(most, max(problem.evaluated_samples, KEPT_BYTES // dataset.sample_bytes))
+    return most
+
+
+def _draw_fair_sample(problem: Supervised, stream: Stream) -> FairSample:
+    """Return the samples of a test stream that the curves use. Each process draws them once."""
+    kept = _count_curve_samples(problem)
+    if ("fair sample", kept) not in problem._made:
+        most = FOR_SUMMARY * problem.evaluated_samples + 1  # one more than the summary uses shows that there are more
+        problem._made["fair sample", kept] = FairSample(stream, kept, most, problem.seed)
+    return problem._made["fair sample", kept]
 
 
 def _choose_batch_size(problem: Supervised) -> int:

@@ -1,30 +1,120 @@
-"""Tests whether the test set is the same each time it is read. Augmentation that is meant for training may reach it."""
+"""Tests whether the test set is the same each time it is read, and keeps a random `collate_fn` away from it.
 
-from collections.abc import Callable
-from typing import Any
+The test samples are then stacked, as without a `collate_fn`. That is right only if the function does nothing but
+augment. So the stacked batch must have the shapes and the scale of the function's, and the loss must take it.
+"""
+
+import warnings
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import torch
 
+from harness.environment.torch_private import tree_map, tree_structure
+from harness.errors import guard_optional_check
+from harness.problems.dry_runs import cached_on_problem, dry_run_model, on_dry_run_device
 from harness.problems.streams.samples import copied
 from harness.problems.users.custom.batches import Batches
-from harness.state.batch_objects import find_tensors
+from harness.problems.users.custom.first_batch import has_broadcast
+from harness.state.batch_objects import find_tensors, unwrap_row
 from harness.state.fingerprints import take_fingerprint
 from harness.state.lazy_copies import is_ordinary
 from harness.state.random_streams import GeneratorStates, forked_generators
 
+if TYPE_CHECKING:
+    from harness.problems.users.custom.supervised import Supervised
+
 _SAMPLES = 4  # the size of the batch that is tried; its samples are spread evenly over the test set
 _TRIES = 16  # an augmentation may apply only to some batches
+_SHIFT = 0.3  # the mean of stacked values may lie this many standard deviations outside those of augmented batches
+_SPREAD = 1.25  # and their standard deviation may be off by this factor
 
 
-def find_random_setting(batches: Batches) -> str:
-    """Return "collate_fn" or "test_dataset" if that setting makes the batches of the test set random; else ""."""
-    indices = sorted({number * (len(batches.dataset) - 1) // (_SAMPLES - 1) for number in range(_SAMPLES)})
-    if not _is_random(lambda: batches.read(indices)):
-        return ""
-    with forked_generators(0):
-        samples = batches.read_samples(indices)
-    is_collating_random = _is_random(lambda: batches.collate(list(map(copied, samples)), indices))  # of fixed samples
-    return "collate_fn" if is_collating_random else "test_dataset"
+class Randomness(NamedTuple):
+    """What would make a test set random.
+
+    Args:
+        setting: "collate_fn" or "test_dataset" if the evaluated batches are random by that setting; else "".
+        stacks: whether the samples are stacked, in place of a random `collate_fn`.
+    """
+
+    setting: str = ""
+    stacks: bool = False
+
+
+@cached_on_problem
+def find_test_randomness(problem: Supervised) -> Randomness:
+    """Return how a test set is collated, and what is random about it, apart from a `test_collate_fn`."""
+    if not problem.test_dataset or problem.is_fake:
+        return Randomness()
+    with guard_optional_check():
+        batches = problem._batches("test_dataset")
+        indices = sorted({number * (len(batches.dataset) - 1) // (_SAMPLES - 1) for number in range(_SAMPLES)})
+        if not _is_random(lambda: batches.read(indices)):
+            return Randomness()
+        with forked_generators(0):
+            samples = batches.read_samples(indices)
+        if not _is_random(lambda: batches.collate(list(map(copied, samples)), indices)):  # of fixed samples
+            return Randomness("test_dataset")
+        if problem.test_collate_fn:
+            return Randomness()
+        if not _can_stack(problem, batches, samples, indices):
+            return Randomness("collate_fn")
+        stacked = replace(batches, collate_fn=None)
+        return Randomness("test_dataset" if _is_random(lambda: stacked.read(indices)) else "", stacks=True)
+    return Randomness()  # the test has failed, and the guard has suppressed its error
+
+
+def _can_stack(problem: Supervised, batches: Batches, samples: list[Any], indices: list[int]) -> bool:
+    """Return whether stacked samples can take the place of the batch that `collate_fn` makes of them."""
+    with suppress(Exception):  # the user's code may raise anything
+        stacked = replace(batches, collate_fn=None).collate(list(map(copied, samples)), indices)
+        augmented = []
+        for seed in range(_TRIES):
+            with forked_generators(seed):
+                augmented.append(batches.collate(list(map(copied, samples)), indices))
+        inputs = [batch[:2] for batch in augmented if _have_one_form(batch[:2], stacked[:2])]
+        targets = [batch[2] for batch in augmented if _have_one_form(batch[2], stacked[2])]  # MixUp's have another
+        if tree_structure(stacked[2]) not in [tree_structure(batch[2]) for batch in augmented]:
+            return False  # a loss that unpacks its targets would take single labels for their parts
+        is_alike = bool(inputs) and _have_one_scale(stacked[:2], inputs) and _have_one_scale(stacked[2], targets)
+        return is_alike and _can_compute_loss(problem, replace(batches, collate_fn=None))
+    return False
+
+
+def _have_one_form(first: Any, second: Any) -> bool:
+    forms = [[(tensor.shape, tensor.dtype) for tensor in find_tensors(value)] for value in (first, second)]
+    return forms[0] == forms[1] and tree_structure(first) == tree_structure(second)
+
+
+def _have_one_scale(stacked: Any, augmented: Sequence[Any]) -> bool:
+    """Return whether augmentation explains how some batches differ from the stacked one, and no normalisation does."""
+    for plain, *tries in zip(find_tensors(stacked), *map(find_tensors, augmented), strict=True):
+        if not tries or plain.numel() == 0:
+            continue
+        values = plain.double().flatten()
+        rows = torch.stack(tries).double().flatten(1)  # (tries, values)
+        means = rows.mean(1)
+        spreads = rows.std(1, correction=0)
+        margin = _SHIFT * spreads.max() + 1e-6 * means.abs().max()
+        is_centred = means.min() - margin <= values.mean() <= means.max() + margin
+        least_spread = min(spreads.min(), rows.mean(0).std(correction=0))  # the mean of the tries has little noise
+        if not (is_centred and least_spread / _SPREAD <= values.std(correction=0) <= spreads.max() * _SPREAD):
+            return False
+    return True
+
+
+def _can_compute_loss(problem: Supervised, batches: Batches) -> bool:
+    """Return whether the loss takes a batch in eval mode, without broadcasting. The user's code may raise instead."""
+    in_eval_mode = problem._use_eval_mode()  # its dry runs must not run inside this one
+    with dry_run_model(problem) as model, warnings.catch_warnings(record=True, action="always") as warned:
+        model.eval()
+        batch = batches.read([0, len(batches.dataset) - 1])
+        with in_eval_mode, torch.no_grad():
+            problem._compute_batch(model, *tree_map(lambda row: unwrap_row(on_dry_run_device(row)), batch))
+    return not has_broadcast(warned)
 
 
 def _is_random(read: Callable[[], Any]) -> bool:

@@ -19,7 +19,7 @@ from harness.environment.torch_private import (
     tree_structure,
     tree_unflatten,
 )
-from harness.errors import Unfit, UserError, guard_optional_check, require
+from harness.errors import Unfit, UserError, require
 from harness.inspection.losses.reductions import outside_of_loss
 from harness.problems.batch import Layout, Samples
 from harness.problems.differentiating import keep_needed_autograd
@@ -33,12 +33,11 @@ from harness.problems.users.custom.batches import Batches
 from harness.problems.users.custom.casts import Caster
 from harness.problems.users.custom.datasets import extreme_targets, open_dataset, samples_with
 from harness.problems.users.custom.eval_mode import try_eval_mode
-from harness.problems.users.custom.evaluated_sets import evaluate_set, list_test_set_notes
+from harness.problems.users.custom.evaluated_sets import evaluate_set, has_partial_curves, list_test_set_notes
 from harness.problems.users.custom.first_batch import try_first_batch
 from harness.problems.users.custom.losses import Losses, use_eval_mode
 from harness.problems.users.custom.modules import build_on_cpu, build_on_meta
 from harness.problems.users.custom.own_loss import OWN, own_loss
-from harness.problems.users.custom.random_test_set import find_random_setting
 from harness.problems.users.custom.sample_users import UserPart, check_last_part, find_user_part, list_users
 from harness.rules import Count, Natural, optional
 from harness.state.batch_objects import find_tensors, refuse_objects, unwrap_row
@@ -206,15 +205,6 @@ class Supervised(Layered):
     def _use_eval_mode(self) -> AbstractContextManager[None]:
         return use_eval_mode(try_eval_mode(self).loss_trains)
 
-    @cached_on_problem
-    def find_random_test_setting(self) -> str:
-        """Return the setting that makes the test set random; "" if there is none, or if the user has chosen that."""
-        setting = ""
-        if self.test_dataset and not self.is_fake:
-            with guard_optional_check():
-                setting = find_random_setting(self._batches("test_dataset"))
-        return "" if setting == "collate_fn" and self.test_collate_fn else setting
-
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the loss of a fixed random subset of each dataset, the test accuracy, and the user's metrics."""
         metrics = self._get_metrics()
@@ -228,6 +218,11 @@ class Supervised(Layered):
     @override
     def shares_evaluation(self) -> bool:
         return False  # the loss terms and the metrics are pooled in one process
+
+    @property
+    @override
+    def _has_partial_curves(self) -> bool:
+        return has_partial_curves(self)
 
     def evaluate_ensemble(self, models: Sequence[nn.Module]) -> dict[str, float]:
         """Evaluate the mean probabilities if the loss is torch's cross entropy or NLL, otherwise the mean outputs."""
@@ -404,7 +399,7 @@ class Supervised(Layered):
 
     @cached_property
     def _made(self) -> _PerProcess:
-        """This process's objects: `Batches` by dataset name, `Losses` by device, "metrics" and "structure"."""
+        """This process's objects: `Batches` by dataset name, `Losses` by device, "metrics", "structure" and so on."""
         return _PerProcess()
 
     @property

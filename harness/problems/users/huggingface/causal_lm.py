@@ -30,7 +30,7 @@ from harness.problems.users.huggingface.corpus import Corpus, Windows, load_corp
 from harness.problems.users.huggingface.dense import check_dense, flops_per_token
 from harness.problems.users.huggingface.fused_attention import fuse_attention_, notes_of_attention
 from harness.problems.users.huggingface.models import ModelSource
-from harness.problems.users.huggingface.streaming import streamed_corpus, training_stream
+from harness.problems.users.huggingface.streaming import holds_out, streamed_corpus, training_stream
 from harness.problems.users.huggingface.tokenizer import load_tokenizer
 from harness.problems.without_values import empty_rows
 from harness.rules import BelowOne, Count, Natural, Positive, optional
@@ -226,7 +226,10 @@ class CausalLM(NextToken):
         scores = {"train/loss": loss}
         if has_test:
             tested = count_tested_samples(self, self.evaluated_samples)
-            loss, accuracy = self._measure(model, self._corpus.test, tested, measurement.add)
+            test = self._corpus.test
+            if self._has_old_test_samples and self.streaming and self.test_split and not self._reads_whole_test_set:
+                test = test._replace(num_samples=min(test.num_samples, self.evaluated_samples))
+            loss, accuracy = self._measure(model, test, tested, measurement.add)
             scores |= {"eval/loss": loss, "eval/accuracy": accuracy}
         return scores | measurement.values("eval/" if has_test else "train/")
 
@@ -251,6 +254,11 @@ class CausalLM(NextToken):
         num_bytes = sum(parameter.nbytes for parameter in trained)
         return num_bytes, f"{sum(map(torch.numel, trained)):,} trainable parameters"
 
+    @property
+    @override
+    def _has_partial_curves(self) -> bool:
+        return not self.fake and self._corpus.test.num_samples > count_tested_samples(self, self.evaluated_samples)
+
     @override
     def notices(self) -> list[str]:
         if self.fake:
@@ -264,9 +272,12 @@ class CausalLM(NextToken):
         if missing := self._source.missing_weights:
             lacks = f"lacks {len(missing)} weights, such as {missing[0]}"
             notes.append(f"problem.model={self.model} {lacks}: they start at random")
-        size = self._corpus.test.num_samples
-        is_test_stream_cut = self.training_stream is not None and not self.test_path and size == self.evaluated_samples
-        return notes + note_untested_samples(self, self.evaluated_samples, None if is_test_stream_cut else size)
+        if self.has_test_target and self.training_stream is not None and holds_out(self):
+            fix = "for more, raise problem.evaluated_samples or name a test set"
+            notes.append(
+                f"the target is measured on the {self.evaluated_samples} samples that the stream holds out: {fix}"
+            )
+        return notes + note_untested_samples(self, self.evaluated_samples, self._corpus.test.num_samples)
 
     def _measure(self, model: nn.Module, windows: Windows, most: int, on_batch: Seen | None) -> tuple[float, float]:
         batches = evenly(windows.num_samples, most).split(self.minibatch_size)

@@ -17,6 +17,7 @@ import torch.distributed as dist
 from harness.data_files.stamps import joined, tree_stamp
 from harness.data_files.tokens import Tokens
 from harness.errors import UserError, require
+from harness.problems.evaluation.tested_samples import FOR_SUMMARY
 from harness.problems.streams.libraries import is_of_datasets, split_by_rank
 from harness.problems.streams.stream import Stream
 from harness.problems.users.huggingface.bad_lines import naming_bad_lines
@@ -43,7 +44,7 @@ class StreamedTokens:
 
 def training_stream(problem: CausalLM) -> Stream:
     """Return the training samples. Without a test set, the first `evaluated_samples` of the split are held out."""
-    start = problem.evaluated_samples if _holds_out(problem) else 0
+    start = problem.evaluated_samples if holds_out(problem) else 0
     stop = problem.max_samples and start + problem.max_samples  # None without `max_samples`
     return _open_stream(problem, problem.split, start, stop, problem.epoch_samples or problem.max_samples)
 
@@ -56,8 +57,11 @@ def streamed_corpus(problem: CausalLM, train: Stream) -> Corpus:
         tokens = reader.files(problem.test_path, "problem.test_path")
         test = Windows(tokens, 0, max(0, len(tokens) - 1) // context)
         require(test.num_samples > 0, "problem.context", f"must be below the {len(tokens):,} test tokens", context)
-    elif problem.test_split or _holds_out(problem):
-        stream = _open_stream(problem, problem.test_split or problem.split, 0, problem.evaluated_samples)
+    elif problem.test_split or holds_out(problem):
+        # One window beyond those of the summary shows that a named split has more.
+        size = FOR_SUMMARY * problem.evaluated_samples + 1 if problem.test_split else problem.evaluated_samples
+        make = partial(_Packed, problem.without_data(), problem.test_split or problem.split, 0, size)
+        stream = Stream(make, "problem.dataset", 0, head_samples=size)
         test = Windows(StreamedTokens(stream, context), 0, len(stream))
     else:
         test = Windows(Tokens([]), 0, 0)
@@ -188,5 +192,6 @@ def _open_stream(problem: CausalLM, split: str, start: int, stop: int | None, le
     return Stream(make, "problem.dataset", 0, problem.evaluated_samples, length, make_divided=make_divided)
 
 
-def _holds_out(problem: CausalLM) -> bool:
+def holds_out(problem: CausalLM) -> bool:
+    """Return whether the first windows of the training split are the test set."""
     return problem.test_fraction > 0 and not (problem.test_path or problem.test_split)

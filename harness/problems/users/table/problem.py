@@ -111,6 +111,11 @@ class Table(MLP):
     def data_version(self) -> str:
         return self._loaded[0]
 
+    @property
+    @override
+    def _has_partial_curves(self) -> bool:
+        return len(self._encoded.test[1]) > count_tested_samples(self, self.evaluated_samples)
+
     @override
     def notices(self) -> list[str]:
         return self._encoded.notices + note_untested_samples(self, self.evaluated_samples, len(self._encoded.test[1]))

@@ -1,14 +1,14 @@
-"""A caveat names the attributes that training changes and evaluation lacks, and no others."""
+"""Dry runs find the attributes that training changes, and runs that would lose one are refused."""
 
 from types import SimpleNamespace
 
-import numpy as np
 import pytest
 import torch
 from own_losses import padded, problem_of, tagger, tokens
 from own_models import checked
 from torch import nn
 
+from harness.errors import UserError
 from harness.problems.changed_attributes import find_changed_attributes
 from harness.runner.evaluation.code_caveats import list_code_caveats
 
@@ -50,8 +50,9 @@ CRITERION = StatefulLoss("last")
 
 
 @pytest.mark.parametrize("used", ["temperature", "mean", "ramp"])
-def test_an_attribute_that_evaluation_lacks_is_named(used: str) -> None:
-    assert find_changed_attributes(problem_of(tagger(Stateful(used)), padded(), tokens)).missed == (f"model.4.{used}",)
+def test_an_attribute_that_evaluation_needs_is_found(used: str) -> None:
+    attributes = find_changed_attributes(problem_of(tagger(Stateful(used)), padded(), tokens))
+    assert attributes.evaluated == (f"model.4.{used}",) and not attributes.missed
 
 
 @pytest.mark.parametrize("used", ["cache", "last", "buffer"])
@@ -60,49 +61,82 @@ def test_caches_overwritten_values_and_buffers_give_no_caveat(used: str) -> None
     assert list_code_caveats(problem) == []
 
 
-class Noisy(nn.Module):
+SAVING = "algorithm=all_reduce", "checkpoint.every_epochs=1", "tracking=files"
+
+
+class Counting(nn.Module):
     def __init__(self) -> None:
         super().__init__()
-        self.generator = np.random.default_rng(0)
-        self.steps = 0
+        self.steps = iter(range(1000))
 
     def forward(self, hidden: torch.Tensor) -> torch.Tensor:
-        self.steps += 1
+        return hidden * (1 + next(self.steps)) if self.training else hidden
+
+
+class SavesItsCount(Counting):
+    def get_extra_state(self) -> int:
+        return 1000 - self.steps.__length_hint__()
+
+    def set_extra_state(self, state: int) -> None:
+        self.steps = iter(range(state, 1000))
+
+
+class Variational(nn.Module):
+    """Stores objects that no checkpoint can hold, and that no later pass needs."""
+
+    has_prior = False
+
+    def forward(self, hidden: torch.Tensor) -> torch.Tensor:
+        if not self.has_prior:
+            self.prior = torch.distributions.Normal(0.0, 1.0)
+            self.has_prior = True
+        self.posterior = torch.distributions.Normal(hidden + torch.rand(()), self.prior.scale)
         self.activations = [hidden]
-        return hidden + self.training * self.generator.normal()
+        return self.posterior.mean
 
 
-class SavesItsNoise(Noisy):
-    def get_extra_state(self) -> dict:
-        return self.generator.bit_generator.state
+class LateHelper(nn.Module):
+    ramp = None
 
-    def set_extra_state(self, state: dict) -> None:
-        self.generator.bit_generator.state = state
+    def forward(self, hidden: torch.Tensor) -> torch.Tensor:
+        self.ramp = self.ramp or SimpleNamespace(level=1)
+        self.ramp.level += self.training
+        return hidden * self.ramp.level
 
 
-def test_only_a_run_with_checkpoints_names_the_state_that_they_lack() -> None:
-    def list_notes(layer: nn.Module, *settings: str) -> list[str]:
-        _, notes = checked(problem_of(tagger(layer), padded(), tokens), "algorithm=all_reduce", *settings)
-        return [note for note in notes if "get_extra_state" in note]
+def test_checkpoints_are_refused_only_for_state_that_they_would_lose() -> None:
+    with pytest.raises(UserError, match=r"checkpoint.every_epochs .* model.4.steps.*get_extra_state"):
+        checked(problem_of(tagger(Counting()), padded(), tokens), *SAVING)
+    checked(problem_of(tagger(Counting()), padded(), tokens), "algorithm=all_reduce")
+    for layer in (SavesItsCount(), Variational()):
+        checked(problem_of(tagger(layer), padded(), tokens), *SAVING)
 
-    saving = "checkpoint.every_epochs=1", "tracking=files"
-    (note,) = list_notes(Noisy(), *saving)
-    assert note.startswith("training changes model.4.generator, which checkpoints do not save")
-    assert not list_notes(Noisy())
-    assert not list_notes(SavesItsNoise(), *saving)
+
+def test_a_flag_is_not_saved_without_its_cache() -> None:
+    roles = find_changed_attributes(problem_of(tagger(Variational()), padded(), tokens)).roles
+    assert {("4", "has_prior"), ("4", "prior")} <= set(roles.rebuilt)
+
+
+def test_a_run_whose_evaluated_model_would_lack_an_attribute_is_refused() -> None:
+    with pytest.raises(UserError, match=r"model.4.ramp.*get_extra_state"):
+        checked(problem_of(tagger(LateHelper()), padded(), tokens), "algorithm=all_reduce")
+    with pytest.raises(UserError, match=r"model.4.temperature.*algorithm=elastic_averaging.*register_buffer"):
+        checked(problem_of(tagger(Stateful("temperature")), padded(), tokens), "algorithm=elastic_averaging")
 
 
 class Recurrent(nn.Module):
     state: tuple[torch.Tensor, ...] = ()
 
     def forward(self, hidden: torch.Tensor) -> torch.Tensor:
-        hidden = hidden + sum(part.detach() for part in self.state)
-        self.state = (hidden.mean((0, 1)),)
+        hidden = hidden + sum(part.detach() for part in self.state if len(part) == len(hidden))
+        self.state = (hidden,)
         return hidden
 
 
-def test_an_activation_that_the_next_pass_reads_is_named_as_unsaved() -> None:
-    assert find_changed_attributes(problem_of(tagger(Recurrent()), padded(), tokens)).unsaved == ("model.4.state",)
+def test_a_hidden_state_is_for_checkpoints_and_not_for_snapshots() -> None:
+    attributes = find_changed_attributes(problem_of(tagger(Recurrent()), padded(), tokens))
+    assert attributes.roles.activations == attributes.roles.of_batch == (("4", "state"),)
+    assert not attributes.unsaved and not attributes.missed
 
 
 class Weighted(nn.Module):

@@ -1,4 +1,4 @@
-"""A target on the test set is measured on all of it."""
+"""The summary, and a target on the test set, are measured on all of that set."""
 
 import pytest
 import torch
@@ -40,6 +40,8 @@ def test_a_target_on_the_test_set_uses_all_of_it_and_only_a_part_of_the_training
     model = problems[0].build_model(torch.device("cpu"), 0).eval()
     part, whole, targeted = (each.without_data().evaluate(model) for each in problems)
     assert targeted["eval/loss"] == whole["eval/loss"] != part["eval/loss"]
+    assert problems[0]._has_partial_curves and not problems[1]._has_partial_curves
+    assert problems[0]._copy_for_summary().evaluate(model)["eval/loss"] == whole["eval/loss"]
     assert targeted["train/loss"] == part["train/loss"]
     assert not any("measured on" in note for note in problems[-1].notices())
 
@@ -47,3 +49,5 @@ def test_a_target_on_the_test_set_uses_all_of_it_and_only_a_part_of_the_training
 def test_a_test_set_that_is_too_large_gets_a_note_with_the_setting_for_all_of_it():
     (note,) = make_problem("cnn", 2, *TARGET).notices()
     assert "128 of the 359" in note and note.endswith("problem.evaluated_samples=6")
+    (note,) = make_problem("cnn", 1).notices()
+    assert "256 of the 359" in note and note.endswith("problem.evaluated_samples=2")

@@ -1,14 +1,16 @@
-"""Augmentation that reaches the test set gets a caveat, and `test_collate_fn` keeps it away."""
+"""A random `collate_fn` does not reach the test set, and a random transform gets a caveat."""
 
 from dataclasses import replace
 
 import pytest
 import torch
 from own_losses import CLASSES, problem_of
+from own_models import checked
 from torch import nn
 from torch.nn.functional import cross_entropy, one_hot
 from torch.utils.data import TensorDataset, default_collate
 
+from harness.errors import UserError
 from harness.runner.evaluation.code_caveats import list_code_caveats
 
 FEATURES = torch.randn(48, CLASSES, dtype=torch.float64, generator=torch.Generator().manual_seed(0))
@@ -31,13 +33,41 @@ class Noisy(TensorDataset):
         return FEATURES[index] + torch.randn(CLASSES), LABELS[index]
 
 
-def test_the_test_set_can_have_its_own_collate_fn() -> None:
-    model = nn.Linear(CLASSES, CLASSES).double()
-    problem = problem_of(model, TensorDataset(FEATURES, LABELS), cross_entropy, collate_fn=f"{__name__}.mix_sometimes")
+def add_noise(samples: list) -> tuple[torch.Tensor, torch.Tensor]:
+    features, labels = default_collate(samples)
+    return features + 3 * torch.randn_like(features), labels
+
+
+def scale_too(samples: list) -> tuple[torch.Tensor, torch.Tensor]:
+    features, labels = add_noise(samples)
+    return features / 255, labels
+
+
+def shift_too(samples: list) -> tuple[torch.Tensor, torch.Tensor]:
+    features, labels = default_collate(samples)
+    return features + 2 + 0.1 * torch.randn_like(features), labels
+
+
+def crop(samples: list) -> tuple[torch.Tensor, torch.Tensor]:
+    features, labels = default_collate(samples)
+    return features.roll(int(torch.randint(CLASSES, ())), 1)[:, 1:], labels
+
+
+@pytest.mark.parametrize("collate_fn", ["scale_too", "shift_too", "crop"])
+def test_a_random_collate_fn_that_also_prepares_the_samples_needs_one_for_the_test_set(collate_fn: str) -> None:
+    model = nn.Linear(CLASSES - (collate_fn == "crop"), CLASSES).double()
+    problem = problem_of(model, TensorDataset(FEATURES, LABELS), cross_entropy, collate_fn=f"{__name__}.{collate_fn}")
     problem = replace(problem, test_dataset=problem.dataset)
-    (caveat,) = list_code_caveats(problem)
-    assert "problem.collate_fn is random" in caveat.sentence and "problem.test_collate_fn" in caveat.fix
-    problem = replace(problem, test_collate_fn=caveat.fix.split()[-1])
+    with pytest.raises(UserError, match=r"problem.collate_fn is random.*problem.test_collate_fn"):
+        checked(problem, "algorithm=all_reduce")
+    checked(replace(problem, test_collate_fn=problem.collate_fn), "algorithm=all_reduce")
+
+
+@pytest.mark.parametrize("collate_fn", ["mix_sometimes", "add_noise"])
+def test_test_samples_are_stacked_in_place_of_a_random_collate_fn(collate_fn: str) -> None:
+    model = nn.Linear(CLASSES, CLASSES).double()
+    problem = problem_of(model, TensorDataset(FEATURES, LABELS), cross_entropy, collate_fn=f"{__name__}.{collate_fn}")
+    problem = replace(problem, test_dataset=problem.dataset)
     assert list_code_caveats(problem) == []
     metrics = problem.evaluate(model)
     assert metrics["eval/loss"] == pytest.approx(cross_entropy(model(FEATURES), LABELS).item())

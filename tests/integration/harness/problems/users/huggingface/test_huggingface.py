@@ -288,6 +288,16 @@ def test_shares_tokenize_their_own_documents_without_the_held_out_ones_and_resum
     np.testing.assert_equal(read_with_resumes(stream, [3, 6, 7, 12, len(passes[1]), 50], loaders=loaders), expected)
 
 
+def test_a_streamed_test_split_is_sampled_and_read_as_a_stored_one_is(documents):
+    usual = {"path": None, "dataset": "rows.jsonl", "test_split": "train", "evaluated_samples": 3, "dtype": "float64"}
+    stored, streamed = problem(**usual), problem(**usual, streaming=True)
+    model = stored.build_model(CPU, 0).eval()
+    assert streamed._has_partial_curves and streamed.evaluate(model)["eval/loss"] == stored.evaluate(model)["eval/loss"]
+    whole = stored.loss(model, torch.arange(stored.num_samples)).item()
+    for made in (stored, streamed):
+        assert made._copy_for_summary().evaluate(model)["eval/loss"] == pytest.approx(whole, rel=1e-12)
+
+
 def test_a_stream_holds_out_its_first_samples(documents):
     usual = {"path": None, "dataset": "rows.jsonl", "evaluated_samples": 3, "dtype": "float64"}
     whole, streamed = problem(**usual, test_fraction=0), problem(**usual, streaming=True, max_samples=2)
