@@ -20,6 +20,7 @@ from harness.commands.tune.ending import print_ending
 from harness.commands.tune.folder import begin, read_arguments
 from harness.commands.tune.forecast import Forecast
 from harness.commands.tune.journal import Journal
+from harness.commands.tune.last_problem import forget_last_problem
 from harness.commands.tune.recipe_option import USUAL_FOLDER
 from harness.commands.tune.recipe_rows import add_recipe_settings, check_recipe_rows
 from harness.commands.tune.recipe_schedule import WITHOUT_SCHEDULE, list_scheduled_rows, replace_schedule
@@ -75,6 +76,7 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
     keys = _list_tuned_keys(given.tune)
     cluster = Cluster.chosen_by(list(filter(of_hydra, given.settings)))
     with ExitStack() as stack:
+        stack.callback(forget_last_problem)
         keeps_files = "tracking=none" not in settings
         hidden = []  # overrides that the printed commands leave out
         if not keeps_files:  # the nodes of a cluster do not see this host's temporary files

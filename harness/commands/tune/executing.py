@@ -8,7 +8,8 @@ from typing import Any, cast
 from omegaconf import OmegaConf
 from rich.console import Console
 
-from harness.commands.tune.cases import Case, set_up_trial
+from harness.commands.tune.cases import Case
+from harness.commands.tune.last_problem import reuse_last_problem
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError
 from harness.records.index import RunIndex
@@ -17,13 +18,16 @@ from harness.records.tracking import Files
 from harness.runner.baselines.training import measure_baseline
 from harness.runner.baselines.trials import score_trial, stop_at_target, try_setup
 from harness.runner.baselines.tuned import make_baseline_with, make_final_baseline
+from harness.runner.build import build_setup
+from harness.runner.check import check_setup
+from harness.runner.data_turns import take_turn_to_load
 from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.runner.run import execute_and_record
 from harness.runner.setup import Setup
 from harness.runner.twin.measuring import recall_own_steps
 from harness.terminal.progress import Progress
-from harness.tuning.trials import Result, Settings, Trial
+from harness.tuning.trials import RATE, Result, Settings, Trial
 
 
 def as_overrides(settings: Settings) -> list[str]:
@@ -52,7 +56,8 @@ def run_trial(trial: Trial) -> Result:
         overrides += [f"budget.steps={case.steps}", "budget.epochs=null", "target.resolution=null"]
     try:
         config = case.config(*overrides)
-        setup, notices = set_up_trial(config)
+        with take_turn_to_load(config):
+            setup, notices = check_setup(reuse_last_problem(build_setup(config, kept=[RATE])))
         # A resumed tuning must evaluate a loss that mixes means and sums as it did at first: averaged, or pooled.
         setup = replace(setup, problem=keep_definition(setup.problem, {KEY: case.mixed_loss}))
         setup = recall_own_steps(setup)  # a simulation reuses the real step times that the tuning has measured

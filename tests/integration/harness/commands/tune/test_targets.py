@@ -177,3 +177,12 @@ def test_a_tuning_from_python_takes_its_target_on_the_typed_metric(tmp_path):
 def test_the_conclusions_of_a_tuning_over_two_targets_name_them(folder):
     text, _ = tune(folder, *STUDY, "algorithm=all_reduce", "hardware.num_workers=2", "target.loss=5,10", "--seeds=2")
     assert "steep until train/loss <= 5: " in text and "steep until train/loss <= 10: " in text
+
+
+def test_the_trials_of_a_process_do_not_each_load_the_data(folder):
+    logging = MODULE.replace("def rows(part=0):\n", "def rows(part=0):\n    print(file=open('loads.log', 'a'))\n")
+    (folder / "study" / "steep_rows.py").write_text(logging)
+    tune(folder, *STUDY, "algorithm=all_reduce", "hardware.num_workers=2", "target.loss=2.25", "--seeds=2")
+    [journal] = folder.glob("runs/tunings/*/trials.jsonl")
+    num_trials = len(journal.read_text().splitlines())
+    assert len((folder / "loads.log").read_text().splitlines()) < num_trials / 2
