@@ -91,12 +91,13 @@ class DDP(DataParallel, Float8Settings):
                 from algorithms.parts.float8.layers import Float8Layers  # noqa: PLC0415 - it imports FSDP, slowly
 
                 Float8Layers(problem, self.float8_recipe, self.float8_skip).convert_(model)
-        module = WithLoss(model, self.loss_of(problem, model), tables=choose_tables(worker))  # sparse embedding tables
+        tables = choose_tables(worker)  # sparse embedding tables
+        module = WithLoss(model, self.loss_of(problem, model), tables, keeps_statistics=worker.program.pools_statistics)
         is_alone = worker.num_workers == 1 and self.compression.is_exact  # buckets would only copy the gradient
         if is_alone or not module.has_buckets:  # torch's wrapper refuses a model that has only sparse tables
             passes = passes_then_average(model, gradient, None, self, problem, first_forward)  # None: no averaging
             must_broadcast_buffers = module.saves_buffers and not is_alone  # the wrapper would have done that
-            return add_buffer_broadcast(passes, model) if must_broadcast_buffers else passes
+            return add_buffer_broadcast(passes, module) if must_broadcast_buffers else passes
         parallel = DistributedDataParallel(
             module, bucket_cap_mb=self.bucket_bytes / 2**20, init_sync=False, forward_sync_buffers=module.saves_buffers
         )

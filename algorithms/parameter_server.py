@@ -115,7 +115,7 @@ class ParameterServer(ServerAlgorithm):
                 replica.zero_grad()
                 weights = servers.receive_weights()  # pull, if one is due
                 replica.weights.write(replica.scatter(weights))
-                if replica.is_leader and self.synchronous:  # the harness counts this step once for every worker's batch
+                if self.synchronous:  # the harness counts this step once for every worker's batch
                     worker.observe(weights, len(batch), updates=1)
                 elif replica.is_leader:  # the leader counts its replica's samples, and a server counts the updates
                     worker.observe(weights, replica.samples(batch), updates=0)

@@ -15,7 +15,7 @@ from harness.errors import UserError
 from harness.inspection.eager import eager
 from harness.inspection.gradients import Differentiation, backward_without_memory
 from harness.inspection.writes import ParameterWrites
-from harness.state.buffers import ChangedBuffers
+from harness.state.buffers import ChangedBuffers, is_statistic
 from harness.state.parameters import trainable
 from harness.state.random_streams import GeneratorStates, RandomStream
 
@@ -44,6 +44,7 @@ class Traits:
         differentiates: whether the forward pass or the loss computes derivatives.
         revisited: the parameters that get several gradients in a pass, as shared ones do in reentrant checkpoints.
         fails_on_one: whether the model, the loss or `collate_fn` fails on one sample, as it may after `.squeeze()`.
+        has_statistics: whether the model has running statistics, as BatchNorm does.
     """
 
     shapes: Mapping[str, torch.Size] = field(default_factory=dict)
@@ -63,6 +64,7 @@ class Traits:
     differentiates: bool = False
     revisited: tuple[str, ...] = ()
     fails_on_one: bool = False
+    has_statistics: bool = False
 
     @property
     def min_batch_size(self) -> int:
@@ -147,6 +149,7 @@ def find_traits(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
         densified=tuple(name for name in sparse_tables if not is_sparse[name]),
         differentiates=differentiation.was_seen,
         revisited=tuple(name for name in parameters if visits[name] > 1),
+        has_statistics=any(is_statistic(name, buffer) for name, buffer in model.named_buffers()),
     )
 
 

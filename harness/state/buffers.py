@@ -8,13 +8,16 @@ Each worker updates its own buffers. `ddp` also broadcasts those of rank 0 befor
 the server's with the model. Workers on a shared model, or with asynchronous servers, update one copy of BatchNorm's
 statistics (algorithms/parts/step/statistics.py).
 
-    under                               the evaluated model has
-    synchronous data parallelism        the buffers of rank 0
-    pipelines                           those of each stage's first rank
-    local SGD and gossip                their mean, and the counters of rank 0
-    Hogwild, asynchronous servers       the common statistics, and the other buffers of the worker that observes
-    federated, fedbuff                  their mean over the clients of the last step; `federated` weights by samples
-    elastic_averaging, async_diloco     a moving average, at the rate of the centre's parameters or of 1 / replicas
+Only *statistics*, whose names begin with `running_`, are ever averaged. Every other buffer comes from one replica,
+since a mean may be no valid value: that of spectral norm's unit vectors, which have either sign, can be zero.
+
+    under                               the evaluated model has the statistics
+    synchronous data parallelism        of rank 0; of all workers, weighted by their shards' sizes, if their data differ
+    pipelines                           of each stage's first rank; of all its ranks if their data differ
+    local SGD and gossip                of all replicas
+    Hogwild, asynchronous servers       of the common copy
+    federated, fedbuff                  of the clients of the last step; `federated` weights them by their samples
+    elastic_averaging, async_diloco     of a moving average, at the rate of the centre's parameters or of 1 / replicas
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -122,24 +125,66 @@ def dtype_for(present: torch.Tensor, value: torch.Tensor) -> torch.dtype:
     return present.dtype if torch.can_cast(value.dtype, present.dtype) else value.dtype
 
 
-def joined_buffers(of_workers: Sequence[Buffers], are_averaged: bool) -> dict[str, torch.Tensor]:
-    """Return the mean of the workers' buffers, or else each buffer from the lowest rank that has changed it."""
-    if are_averaged:
-        return mean_buffers(of_workers)
+def is_statistic(name: str, buffer: torch.Tensor) -> bool:
+    """Return whether a buffer is a running average over batches, which torch's layers show by its name."""
+    return name.rpartition(".")[2].startswith("running_") and buffer.is_floating_point()
+
+
+def joined_buffers(
+    of_workers: Sequence[Buffers], are_replicas: bool, shard_sizes: Sequence[int | None] = ()
+) -> dict[str, torch.Tensor]:
+    """Return each buffer from the lowest rank that has changed it, but pool the statistics of workers that differ.
+
+    Args:
+        are_replicas: whether the workers have models of their own.
+        shard_sizes: the number of samples of each worker. They are missing, 0 or None unless the workers' data differ.
+    """
+    if are_replicas or any(shard_sizes):
+        weights = [size or 1 for size in shard_sizes] or [1] * len(of_workers)
+        return pool_buffers(of_workers, weights)
+    return _take_first(of_workers)
+
+
+def pool_buffers(of_workers: Sequence[Buffers], weights: Sequence[float]) -> dict[str, torch.Tensor]:
+    """Return the weighted mean of each statistic, and every other buffer from the first worker that has it.
+
+    A `running_var` becomes the variance of all workers' samples together, so it includes the spread of their means.
+
+    >>> workers = [{"running_mean": torch.tensor(mean), "running_var": torch.tensor(1.0)} for mean in (0.0, 4.0)]
+    >>> pool_buffers(workers, [3, 1])
+    {'running_mean': tensor(1.), 'running_var': tensor(4.)}
+    """
+    pooled = _take_first(of_workers)
+    for name, first in pooled.items():
+        ranks = [rank for rank, buffers in enumerate(of_workers) if name in buffers]
+        if not is_statistic(name, first) or any(of_workers[rank][name].shape != first.shape for rank in ranks):
+            continue
+        total = sum(weights[rank] for rank in ranks)
+        fractions = [weights[rank] / total for rank in ranks]
+        average = _average([of_workers[rank][name] for rank in ranks], fractions)
+        if name.endswith("running_var"):
+            mean_name = f"{name.removesuffix('var')}mean"
+            means = [of_workers[rank][mean_name] for rank in ranks if mean_name in of_workers[rank]]
+            if [mean.shape for mean in means] == [first.shape] * len(ranks):
+                centre = _average(means, fractions)
+                average += _average([(mean - centre).square() for mean in means], fractions)
+        pooled[name] = average.to(first.dtype)
+    return pooled
+
+
+def _take_first(of_workers: Sequence[Buffers]) -> dict[str, torch.Tensor]:
     joined: dict[str, torch.Tensor] = {}
     for buffers in reversed(of_workers):  # lower ranks come later, and overwrite higher ones
         joined.update(buffers)
     return joined
 
 
-def mean_buffers(of_workers: Sequence[Buffers]) -> dict[str, torch.Tensor]:
-    """Average each floating-point buffer over the workers that changed it. Others come from the first such worker."""
-    means = {}
-    for name in dict.fromkeys(name for buffers in of_workers for name in buffers):
-        values = [buffers[name] for buffers in of_workers if name in buffers]
-        has_mean = values[0].is_floating_point() and len({value.shape for value in values}) == 1
-        means[name] = torch.stack(values).mean(dim=0) if has_mean else values[0]
-    return means
+def _average(tensors: Sequence[torch.Tensor], fractions: Sequence[float]) -> torch.Tensor:
+    """Return a weighted mean, in float32 at least."""
+    total = torch.zeros_like(tensors[0], dtype=torch.promote_types(tensors[0].dtype, torch.float32))
+    for tensor, fraction in zip(tensors, fractions, strict=True):
+        total.add_(tensor, alpha=fraction)
+    return total
 
 
 def _clone_buffers(buffers: Mapping[str, torch.Tensor | None]) -> Buffers:

@@ -13,12 +13,13 @@ from torch import nn
 from algorithms.parts.compression.bits import split_bytes
 from algorithms.parts.sums import upcast_for_sum
 from harness.errors import UserError
+from harness.state.buffers import is_statistic, pool_buffers
 from harness.state.stateful import Stateful
 from harness.state.watched_parameters import watched_parameters
 
 
 class SentBuffers(Stateful):
-    """Appends a model's buffers to messages, and loads or averages the buffers of received messages.
+    """Appends a model's buffers to messages, and loads or pools the buffers of received messages.
 
     Attributes:
         nbytes: the number of bytes that the buffers add to a message.
@@ -56,18 +57,23 @@ class SentBuffers(Stateful):
         return vector.view(dtype)
 
     def blend(self, message: torch.Tensor, weight: float) -> torch.Tensor:
-        """Move a running mean towards a message's buffers by `weight`, and return the message without the buffers.
+        """Pool a message's statistics, at `weight`, with the earlier ones. Return the message without the buffers.
 
-        Buffers of integers, such as counters, take the values of the message.
+        All other buffers take the values of the message.
         """
         if not self._sizes:
             return message
         vector, attached = split_bytes(message, len(message) - self.nbytes)
         buffer_bytes = attached.split(list(self._sizes.values()))
-        for mean, dtype, data in zip(self._blended, self._dtypes, buffer_bytes, strict=True):
-            values = data.clone().view(dtype).view_as(mean).to(mean.dtype)  # the clone aligns the bytes for `dtype`
-            if mean.is_floating_point() and weight < 1:
-                values = torch.where(mean.isfinite(), mean.lerp(values, weight), values)  # `lerp` turns -inf into nan
+        blended = dict(zip(self._sizes, self._blended, strict=True))
+        received = {}
+        for (name, mean), dtype, data in zip(blended.items(), self._dtypes, buffer_bytes, strict=True):
+            received[name] = data.clone().view(dtype).view_as(mean).to(mean.dtype)  # the clone aligns the bytes
+        pooled = pool_buffers([received, blended], [weight, 1 - weight]) if weight < 1 else received
+        for name, mean in blended.items():
+            values = pooled[name]
+            if weight < 1 and is_statistic(name, mean):  # a running maximum may begin at -inf, which no mean leaves
+                values = torch.where(mean.isfinite(), values, received[name])
             mean.copy_(values)
         return vector
 

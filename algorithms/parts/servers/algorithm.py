@@ -135,7 +135,7 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
         pieces = [shards[number]] if tables else self._cut_buckets(layout, shards)[number]
         whole = flat_parameters(model)
         weights = torch.cat([whole[piece] for piece in pieces])
-        statistics = RunningStatistics(model)
+        statistics = RunningStatistics(model, adds_spread=worker.program.pools_statistics)
         del model, whole
         push_epochs = self.step_samples(worker.num_workers) / problem.num_samples
         if tables:

@@ -21,6 +21,7 @@ from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
+from harness.state.buffers import is_statistic
 from harness.state.parameters import trainable
 
 
@@ -48,12 +49,12 @@ def passes_then_average(
     return average
 
 
-def add_buffer_broadcast(run_passes: Average, model: nn.Module) -> Average:
+def add_buffer_broadcast(run_passes: Average, module: WithLoss) -> Average:
     """Return a function that gives every worker rank 0's buffers before the passes of a batch, as DDP does."""
 
     def broadcast_and_run(batch: Samples) -> Collection[str] | None:
-        for buffer in model.buffers():
-            if buffer.layout is torch.strided:
+        for name, buffer in module.named_buffers():
+            if buffer.layout is torch.strided and name not in module._ddp_params_and_buffers_to_ignore:
                 values = buffer.detach().contiguous()
                 dist.broadcast(values, 0)
                 buffer.detach().copy_(values)
@@ -68,13 +69,16 @@ class WithLoss(nn.Module):
     Args:
         tables: the names of the parameters whose gradients stay sparse. DDP leaves them out, since it could neither
             send them over NCCL nor skip an unused one.
+        keeps_statistics: whether DDP leaves out the running statistics too, so that each worker's can be pooled.
 
     Attributes:
         has_buckets: whether any parameter is left for DDP.
         saves_buffers: whether the model has persistent buffers, which DDP must broadcast.
     """
 
-    def __init__(self, model: nn.Module, loss_of: Loss, tables: Collection[str] = ()) -> None:
+    def __init__(
+        self, model: nn.Module, loss_of: Loss, tables: Collection[str] = (), keeps_statistics: bool = False
+    ) -> None:
         super().__init__()
         self.model = model
         self.forward = loss_of
@@ -84,6 +88,9 @@ class WithLoss(nn.Module):
         self.has_buckets = len(sparse) < len(trainable(model))
         parameters = self.named_parameters(remove_duplicate=False)
         self._ddp_params_and_buffers_to_ignore = [name for name, parameter in parameters if parameter in sparse]
+        for name, buffer in self.named_buffers(remove_duplicate=False):
+            if keeps_statistics and is_statistic(name, buffer):
+                self._ddp_params_and_buffers_to_ignore.append(name)
         for module in model.modules():
             if isinstance(module, nn.Embedding | nn.EmbeddingBag) and sparse.isdisjoint(module.parameters()):
                 module.sparse = False  # it is none of the `tables`, so its gradient goes into the dense flat one

@@ -5,6 +5,8 @@ A worker's k batches take its statistics from `before` to `after`. On a common c
     after + (1 - momentum)^k (c - before)
 
 Adding `after - before` to c instead would diverge with many workers, as stale gradients do at a high learning rate.
+
+A batch's variance lacks the spread of the workers' means. If their data differ, the common variance gets that too.
 """
 
 from typing import NamedTuple
@@ -25,11 +27,15 @@ class Statistics(NamedTuple):
 class RunningStatistics:
     """Reads, writes and combines the statistics of the BatchNorm layers that are in train mode.
 
+    Args:
+        adds_spread: whether the workers' data differ, so that the variances must include the spread of their means.
+
     Attributes:
         buffers: the layers' means, then their variances, then their counters; empty if the model has no such layer.
     """
 
-    def __init__(self, model: nn.Module) -> None:
+    def __init__(self, model: nn.Module, adds_spread: bool = False) -> None:
+        self._adds_spread = adds_spread
         layers = []
         for module in model.modules():
             if not (isinstance(module, _BatchNorm) and module.training and module.track_running_stats):
@@ -74,5 +80,10 @@ class RunningStatistics:
         latest = after.values.to(common.values.dtype)
         values = latest + common_weight.to(latest.dtype)[self._layer_of_value] * (common.values - latest)
         values += before_weight.to(latest.dtype)[self._layer_of_value] * (latest - before.values)
-        values[len(values) // 2 :].clamp_(min=0)  # rounding must not make a variance negative
+        means, variances = values.chunk(2)
+        if self._adds_spread:
+            # Mixing in a fraction 1 - w of samples moves the mean by d, and adds w / (1 - w) d^2 to the variance.
+            odds = torch.where(common_weight < 1, common_weight / (1 - common_weight), 0).to(values.dtype)
+            variances += odds[self._layer_of_value[: len(means)]] * (means - common.values[: len(means)]).square()
+        variances.clamp_(min=0)  # rounding must not make a variance negative
         return Statistics(values, counts)

@@ -19,17 +19,18 @@ from harness.state.parameters import Slot
 
 
 class Snapshot(NamedTuple):
-    """A rank's flat parameters and changed buffers. For a shard, `part` has the values' indices in the flat model."""
+    """A rank's flat parameters and changed buffers. `part` and `shard_size` are as in an `Observation`."""
 
     values: torch.Tensor
     part: torch.Tensor | None
     buffers: Buffers
+    shard_size: int | None = None
 
 
 def leave(folder: Path, rank: int, snapshot: Snapshot) -> None:
     """Write a rank's snapshot for rank 0."""
     with writable(path := note_of(folder, "snapshot", rank)), path.open("wb") as file:
-        torch.save([snapshot.values, snapshot.part, dict(snapshot.buffers)], file)
+        torch.save([snapshot.values, snapshot.part, dict(snapshot.buffers), snapshot.shard_size], file)
 
 
 def collected(folder: Path, num_ranks: int) -> list[Snapshot]:
@@ -44,16 +45,17 @@ def collected(folder: Path, num_ranks: int) -> list[Snapshot]:
 
 
 def buffers_of(snapshots: Sequence[Snapshot], are_replicas: bool) -> Buffers:
-    """Return the mean of the replicas' buffers. Of a split model, take each from the lowest rank that changed it."""
-    return joined_buffers([snapshot.buffers for snapshot in snapshots], are_averaged=are_replicas)
+    """Return the buffers of the run's model; see `joined_buffers`."""
+    shard_sizes = [snapshot.shard_size for snapshot in snapshots]
+    return joined_buffers([snapshot.buffers for snapshot in snapshots], are_replicas, shard_sizes)
 
 
 def parameters_of(snapshots: Sequence[Snapshot], layout: Sequence[Slot]) -> Iterator[tuple[str, torch.Tensor]]:
     """Yield the name and value of each parameter. Each element is averaged over the snapshots that hold it."""
-    slices_by_snapshot = [{} if part is None else _slice_by_parameter(part, layout) for _, part, _ in snapshots]
+    slices_by_snapshot = [{} if part is None else _slice_by_parameter(part, layout) for _, part, *_ in snapshots]
     for number, slot in enumerate(layout):  # a slot says where one parameter lies in the flat model
         pieces: list[tuple[slice | torch.Tensor, torch.Tensor]] = []  # (indices within the parameter, values)
-        for (values, flat_indices, _), slices in zip(snapshots, slices_by_snapshot, strict=True):
+        for (values, flat_indices, *_), slices in zip(snapshots, slices_by_snapshot, strict=True):
             if flat_indices is None:  # the snapshot has the whole model, and so all of this parameter
                 pieces.append((slice(None), values[slot.start : slot.stop]))
             else:  # the snapshot is a shard, which has any number of slices of this parameter

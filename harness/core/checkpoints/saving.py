@@ -69,7 +69,7 @@ class ModelSaver:
 
         Args:
             named: the algorithm's weights and optimizer by name; None if the model is saved from snapshots instead.
-            snapshot: the rank's observed model; None if `named` is given, or if the saved model does not use it.
+            snapshot: the rank's observed model, or only its buffers if `named` is given; None if it is not needed.
             own: the state that goes into the rank's own file.
             part_states: the rank's share of `Checkpoint.part_states`.
         """
@@ -95,7 +95,8 @@ class ModelSaver:
             "unmovable": [name for name, state in own.items() if not _is_empty(state)],
             "part_states": part_states or {},
         }
-        buffers = [] if named is None else buffers  # without a `NamedState`, the snapshots provide the buffers
+        if named is None or snapshot is not None:
+            buffers = []  # the snapshots provide them
         items = [*weights, *optimizer, *buffers, *extra, *constant]
         self._writer.offer(folder, items, note)
 
@@ -169,7 +170,8 @@ class ModelSaver:
         includes_frozen = not is_shard and len(first.values) == contents.length
         layout = contents.full_layout if includes_frozen else contents.layout
         if layout and (is_shard or len(first.values) >= layout[-1].stop):
-            for name, tensor in observed.parameters_of(snapshots, layout):
+            with_values = [snapshot for snapshot in snapshots if len(snapshot.values)]  # others have only statistics
+            for name, tensor in observed.parameters_of(with_values, layout):
                 yield Item((MODEL, plain_name(name)), Shard.whole(tensor))
         yield from buffers
 

@@ -30,6 +30,8 @@ class Observation:
         has_died: whether the worker is dead or absent at this point. Only the other workers' models are then averaged.
         sent_bytes: the payload sent so far by all ranks, or by the `member`; None if it is not known.
         shared_probe: if this snapshot of an evaluation point also serves as a probe, that probe's index; else None.
+        shard_size: the member's number of samples, if the workers' statistics are pooled since their data differ. Of a
+            model that all workers have in common, only rank 0 then reports the `parameters`.
     """
 
     time_s: float
@@ -49,6 +51,7 @@ class Observation:
     has_died: bool = False
     sent_bytes: int | None = None
     shared_probe: int | None = None
+    shard_size: int | None = None
 
 
 @dataclass(frozen=True)

@@ -73,9 +73,13 @@ class WorkerEvaluator:
         means, distance = Gathering(self._place, self._widen_templates(shards), shards, self._device).averaged()
         return means, {"stat/consensus_distance": distance}
 
-    def buffers(self, changed: Buffers, are_averaged: bool) -> Buffers:
-        """Return the buffers of the run's model, given those that this worker has changed."""
-        return joined_buffers(from_all_workers(self._place, changed), are_averaged)
+    def buffers(self, changed: Buffers, are_replicas: bool, shard_size: int | None = None) -> Buffers:
+        """Return the buffers of the run's model, given those that this worker has changed; see `joined_buffers`."""
+        shard_sizes = torch.zeros(self._place.num_workers, dtype=torch.int64)
+        if shard_size is not None:
+            shard_sizes[self._place.rank] = shard_size
+            self._place.all_reduce_aside(shard_sizes, dist.ReduceOp.SUM)
+        return joined_buffers(from_all_workers(self._place, changed), are_replicas, shard_sizes.tolist())
 
     def initial_metrics(self, is_last: bool) -> Metrics:
         """Return the metrics of the initial model. Each worker initialises some of the parameters again."""

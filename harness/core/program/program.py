@@ -103,6 +103,7 @@ class Program:
         steering_metrics: the metrics that all workers wait for at each evaluation point; see `feedback.py`.
         round_limit: the limit that ends a run of rounds, in place of `budget_samples`; None if the samples end it.
         timetable: when each worker is present; None if all always are.
+        pools_statistics: whether the model has running statistics, and the workers see different data for them.
     """
 
     algorithm: Algorithm
@@ -133,6 +134,7 @@ class Program:
     round_limit: RoundLimit | None = field(default=None, kw_only=True)
     timetable: Attendance | None = field(default=None, kw_only=True, compare=False)
     tests_final_model: bool = False
+    pools_statistics: bool = field(default=False, kw_only=True)
 
     def count_samples_left(self, samples: int, rounds: int) -> int:
         """Return what is left of the budget after these samples and rounds; 0 if no further round may begin."""
@@ -233,6 +235,12 @@ class Program:
         if num_workers not in self._parts:
             self._parts[num_workers] = self.data.parts(self.problem, num_workers, self.seed)
         return self._parts[num_workers]
+
+    def count_shard_samples(self, place: Place) -> int:
+        """Return the number of a worker's own samples; 1 for each share of a stream, whose length is not known."""
+        index, num_shards = self.share(place)
+        parts = self.parts(num_shards) if self.division is None else None
+        return 1 if parts is None else len(parts[index])
 
     @cached_property
     def _parts(self) -> dict[int, list[np.ndarray] | None]:

@@ -22,7 +22,7 @@ from harness.inspection.eager import eager
 from harness.problems.base import Problem
 from harness.runner.data_turns import take_turn_to_use
 from harness.state.attribute_values import encode_attributes
-from harness.state.buffers import Buffers, joined_buffers, load_buffers_, mean_buffers
+from harness.state.buffers import Buffers, joined_buffers, load_buffers_
 from harness.state.parameters import flat_parameters, load_parameters_, trainable
 from harness.state.random_streams import forked_generators
 
@@ -283,6 +283,8 @@ def _combine_models(snapshots: Sequence[Observation]) -> tuple[torch.Tensor, dic
         return _join_shards(snapshots)
     if snapshots[0].parameters.dim() == 2:  # each worker has some members of an ensemble
         return torch.cat([snapshot.parameters for snapshot in snapshots]), {}
+    if not len(snapshots[-1].parameters):  # rank 0 has the common model, and the others have only their statistics
+        return snapshots[0].parameters, {}
 
     average = torch.empty_like(snapshots[0].parameters)
     distances = torch.zeros(len(snapshots), dtype=torch.float64)
@@ -300,14 +302,15 @@ def _combine_models(snapshots: Sequence[Observation]) -> tuple[torch.Tensor, dic
 
 
 def _combine_buffers(snapshots: Sequence[Observation]) -> dict[int, Buffers]:
-    """Return the workers' mean buffers by seed; for a split model, each from the lowest rank that changed it."""
+    """Return the buffers of the run's model by seed; see `joined_buffers`."""
+    first = snapshots[0]
+    are_replicas = first.part is None or first.of_replica  # as opposed to the parts of one split model
+    is_one_average = are_replicas and first.parameters.dim() == 1  # its workers may have different seeds
     by_seed: dict[int, list[Buffers]] = {}
+    shard_sizes: dict[int, list[int | None]] = {}
     for snapshot in snapshots:
         for seed, buffers in snapshot.buffers.items():
-            by_seed.setdefault(seed, []).append(buffers)
-    if snapshots[0].part is not None and not snapshots[0].of_replica:  # one split model
-        return {seed: joined_buffers(ranks, are_averaged=False) for seed, ranks in by_seed.items()}
-    if snapshots[0].parameters.dim() == 1 and by_seed:  # one average, though workers may have different seeds
-        all_buffers = [buffers for ranks in by_seed.values() for buffers in ranks]
-        return {next(iter(by_seed)): mean_buffers(all_buffers)}
-    return {seed: mean_buffers(ranks) for seed, ranks in by_seed.items()}  # an ensemble
+            model_seed = next(iter(by_seed), seed) if is_one_average else seed
+            by_seed.setdefault(model_seed, []).append(buffers)
+            shard_sizes.setdefault(model_seed, []).append(snapshot.shard_size)
+    return {seed: joined_buffers(ranks, are_replicas, shard_sizes[seed]) for seed, ranks in by_seed.items()}

@@ -9,8 +9,9 @@ from harness.runner.program.prediction import make_predicted_program
 from harness.runner.program.probe_points import plan_probes
 from harness.runner.program.replay import read_replay
 from harness.runner.program.sparse_tables import find_sparse_tables
-from harness.runner.program.stream_division import divide_stream
+from harness.runner.program.stream_division import count_shares, divide_stream, is_divided
 from harness.runner.setup import Setup
+from harness.sampling.local_policies import LocalData, Sharded
 
 
 def make_program(setup: Setup, probes: bool = False) -> Program:
@@ -29,8 +30,9 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
     replay = read_replay(setup)
     parts = setup.algorithm, setup.problem, setup.data
     program = Program(*parts, settings.seed, samples, milestones, replay, setup.preflight, loader=settings.loader)
+    program = replace(program, pools_statistics=_must_pool_statistics(setup))
     # Workers that report their own models or shards do so after whole steps, so a step needs one evaluation at most.
-    if program.observes_own and setup.algorithm.synchronous:
+    if (program.observes_own or program.pools_statistics) and setup.algorithm.synchronous:
         milestones = _keep_last_of_each_step(milestones, setup.step_samples)
     program = replace(
         program,
@@ -52,6 +54,12 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
     if not probes or target.level is None or target.resolution is None:
         return program
     return plan_probes(setup, program, target.resolution)
+
+
+def _must_pool_statistics(setup: Setup) -> bool:
+    """Return whether the model has running statistics, for which the workers' data may differ in distribution."""
+    is_skewed = isinstance(setup.data, LocalData) and not isinstance(setup.data, Sharded)
+    return (is_skewed or is_divided(setup)) and count_shares(setup) > 1 and setup.problem.traits.has_statistics
 
 
 def _choose_milestones(setup: Setup, samples: int) -> list[int]:

@@ -178,4 +178,5 @@ class EvaluatingObserver(Observer):
         changed = changed_buffers().get(self._program.seed, {}) if gives_buffers else {}
         shards, consensus_metrics = evaluator.averaged(shards) if algorithm.decentralised else (shards, {})
         can_differ = algorithm.known_settings.evaluate != "outer"  # outer weights are equal on all workers
-        return shards, evaluator.buffers(changed, algorithm.decentralised), consensus_metrics if can_differ else {}
+        buffers = evaluator.buffers(changed, algorithm.decentralised, self.shard_size)
+        return shards, buffers, consensus_metrics if can_differ else {}

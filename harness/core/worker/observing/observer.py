@@ -39,7 +39,8 @@ class Observer:
 
     In a synchronous algorithm rank 0 reports the model; in an asynchronous one, the worker that reaches the milestone
     does. In a decentralised algorithm every worker reports its own model, and in a split model its shard. In
-    `kernels.run_all`, rank 0 observes for all workers.
+    `kernels.run_all`, rank 0 observes for all workers. If the statistics of synchronous workers are pooled, the other
+    workers add snapshots without parameters to that of rank 0.
 
     The counts and the model are always those of the same step: the last one that this worker has counted.
 
@@ -49,6 +50,7 @@ class Observer:
     Attributes:
         samples: the samples of all workers after that step.
         updates: the updates of all workers after that step.
+        shard_size: the weight of this worker's statistics; see `Observation`.
     """
 
     def __init__(self, place: Place, program: Program, curves: MeasuredCurves | None = None) -> None:
@@ -56,7 +58,11 @@ class Observer:
         self._program = program
         _, self._shares = program.share(place)  # the number of batches in one step of all workers
         self._synchronous = program.algorithm.synchronous
-        self._own = program.observes_own  # whether each worker reports a model or a shard of its own
+        is_pooled = program.pools_statistics and place.rank < program.workers(place.num_workers)
+        # whether each worker reports a model, a shard or statistics of its own
+        self._own = program.observes_own or (is_pooled and self._synchronous)
+        self._has_only_statistics = self._own and not program.observes_own and place.rank > 0
+        self.shard_size = program.count_shard_samples(place) if is_pooled and self._own else None
         # Rank 0 counts for all synchronous workers. The others keep a private count if they must know the points too.
         self._follows_rank_0 = self._synchronous and place.rank > 0
         self._needs_points = self._own or program.evaluates_on_workers or bool(program.steering_metrics)
@@ -97,7 +103,7 @@ class Observer:
         if self._chunks is not None:
             self._chunks.count(self._place.rank, samples, self._place.clock.now)
         self._take_due_snapshots(before)
-        if self._finite_check.count_step(before, self.samples, updates):
+        if not self._has_only_statistics and self._finite_check.count_step(before, self.samples, updates):
             self._check_finite()
 
     def count_samples_to_snapshot(self) -> float:
@@ -164,6 +170,8 @@ class Observer:
 
     def for_checkpoint(self) -> tuple[torch.Tensor, torch.Tensor | None] | None:
         """Return this rank's flat model on the CPU and its `part`; None if the checkpoint does not need this rank's."""
+        if self._has_only_statistics:
+            return NO_PARAMETERS, None
         is_current = self.samples == self._place.add("samples", 0) and not self._follows_rank_0
         is_needed = self._own or is_current
         if self._model is None or callable(self._part) or not is_needed:
@@ -269,12 +277,7 @@ class Observer:
         member = self._place.rank if self._own else None
         with self._place.clock.paused(), torch.no_grad():
             sent_bytes = self.sent.read_bytes(member)
-            assert not callable(self._part)
-            is_copy = isinstance(self._model, nn.Module)  # joining a module's parameters copies them
-            with self.point.entered():
-                values, part = values_and_part(self._model, self._part, self._program)
-                parameters = values.detach().to("cpu", copy=not is_copy)
-                part = None if part is None else part.cpu()
+            parameters, part = (NO_PARAMETERS, None) if self._has_only_statistics else self._copy_parameters()
             snapshot = Observation(
                 time_s,
                 host_s,
@@ -287,6 +290,7 @@ class Observer:
                 in_flight=self._estimate_in_flight(time_s),
                 of_replica=self._program.algorithm.decentralised,
                 sent_bytes=sent_bytes,
+                shard_size=self.shard_size,
             )
             # One report serves a milestone and a probe together. Probes that are left over get reports of their own.
             for milestone, probe in zip_longest(milestones, probes):
@@ -296,6 +300,14 @@ class Observer:
                     self._place.report(replace(snapshot, milestone=milestone, shared_probe=probe))
             if milestones:
                 self._require_finite(parameters)
+
+    def _copy_parameters(self) -> tuple[torch.Tensor, torch.Tensor | None]:
+        """Return a copy of the observed values on the CPU, and their indices in the flat model if they are a shard."""
+        assert not callable(self._part)
+        is_copy = isinstance(self._model, nn.Module)  # joining a module's parameters copies them
+        with self.point.entered():
+            values, part = values_and_part(self._model, self._part, self._program)
+            return values.detach().to("cpu", copy=not is_copy), None if part is None else part.cpu()
 
     def _require_finite(self, values: torch.Tensor) -> None:
         if not (values.sum().isfinite() or values.isfinite().all()):  # try the sum first, since it needs no memory

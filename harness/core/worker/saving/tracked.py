@@ -12,7 +12,7 @@ from harness.core.checkpoints.rates import rates_in
 from harness.core.checkpoints.saving import ModelSaver
 from harness.core.contract.place import Place
 from harness.core.program.program import Program
-from harness.core.worker.observing.observer import Observer
+from harness.core.worker.observing.observer import NO_PARAMETERS, Observer
 from harness.core.worker.saving.counting import Counting
 from harness.core.worker.saving.file_time import FileTime
 from harness.core.worker.saving.names import MODELS, PARTS
@@ -166,8 +166,12 @@ class Tracked:
         """Tell rank 0 which parts of the model this rank can write, and which other state it has."""
         without_streams = {name: state for name, state in tracked.items() if name not in self.streams}
         parts = self.runtime[PARTS].list_changed() if PARTS in self.runtime else {}
-        self._saver.offer(folder, self._named, None if self._named else self._snapshot(), without_streams, parts)
+        self._saver.offer(folder, self._named, self._snapshot(), without_streams, parts)
 
     def _snapshot(self) -> Snapshot | None:
-        observed = self._observer.for_checkpoint()
-        return None if observed is None else Snapshot(*observed, self.runtime[MODELS].changed_in_first())
+        shard_size = self._observer.shard_size
+        if self._named and shard_size is None:
+            return None
+        # If the weights are saved by name, a snapshot only serves to pool the workers' statistics.
+        observed = (NO_PARAMETERS, None) if self._named else self._observer.for_checkpoint()
+        return None if observed is None else Snapshot(*observed, self.runtime[MODELS].changed_in_first(), shard_size)

@@ -57,6 +57,7 @@ def observer(budget_samples):
     program.budget_samples, program.share, program.observes_own = budget_samples, lambda place: (0, 1), False
     program.probes, program.evaluates_on_workers = (), False
     program.sparse_tables = ()
+    program.pools_statistics = False
     program.steering_metrics = ()
     program.ending = None
     program.workers = lambda num_ranks: num_ranks
