@@ -105,7 +105,7 @@ def get_component(setup: Setup, group: str) -> Any:
 
 def identify_problem(setup: Setup) -> str:
     """Return the key that runs share if they have the same problem, data, initial model and seed."""
-    data = describe_component(setup.data.at_hand())
+    data = describe_component(setup.sequential_data)
     return digest([_describe_problem(setup), setup.problem.data_version(), data, setup.settings.seed])
 
 

@@ -26,6 +26,7 @@ from harness.rules import given_settings
 from harness.runner.found_rates import FoundRates, RateSource
 from harness.runner.scaling import Scaling
 from harness.runner.settings import Settings
+from harness.sampling.local_policies import LocalData
 from harness.sampling.policies import DataPolicy, Partitioned
 from harness.settings.build import setting_names
 from harness.settings.from_environment import FromEnvironment
@@ -33,6 +34,8 @@ from harness.settings.invocation import Invocation
 from harness.settings.resolvers import MINIBATCH
 from harness.target import Target
 from harness.tuning.level import Learning
+
+SHARD_WEIGHTS = "data.weights"
 
 
 @dataclass(frozen=True)
@@ -237,6 +240,12 @@ class Setup:
         """The step, timed on real cores, that gives `sim_here` its computing times; None if it has only its prices."""
         steps = self.scaling.steps
         return find_nearest_step(steps, replace(self.work, cores=self.num_workers)) if steps else None
+
+    @property
+    def sequential_data(self) -> DataPolicy:
+        """The data policy without servers and default weights, so that all algorithms share one baseline."""
+        data = self.data.at_hand()
+        return replace(data, weights="equal") if isinstance(data, LocalData) and SHARD_WEIGHTS in self.suited else data
 
     @property
     def undivided_minibatch_size(self) -> int:

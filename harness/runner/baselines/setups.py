@@ -123,7 +123,7 @@ def make_sequential(setup: Setup) -> Setup:
     """Return the setup of the same algorithm on one worker, without parallelism or data servers."""
     alone = keep_one_worker(setup)
     hardware = setup.hardware.without_stragglers().without_interleaving().sequential()
-    return replace(alone, hardware=hardware, data=setup.data.at_hand())
+    return replace(alone, hardware=hardware, data=setup.sequential_data)
 
 
 def keep_one_worker(setup: Setup) -> Setup:

@@ -1,7 +1,7 @@
 """The rules for the defaults of a prediction. They are the ordinary ones, but never run the model with values."""
 
 from harness.runner import defaults as ordinary
-from harness.runner.defaults import Rule, baseline, batch, rate, rate_source, workers
+from harness.runner.defaults import Rule, baseline, batch, placement, rate, rate_source, workers
 from harness.runner.prediction.replacing import replace_entries
 from harness.runner.setup import Setup
 from harness.settings.defaults import Defaults
@@ -20,6 +20,7 @@ def choose_rate_(defaults: Defaults, setup: Setup) -> Setup:
 _REPLACEMENTS: dict[Rule, list[Rule]] = {
     workers.check_sampled_clients: [],  # one rank is simulated for many
     batch.limit_global_batch_: [limit_global_batch_],
+    placement.weigh_shards_: [],  # no gradient has values
     rate_source.name_rate_source_: [],  # no loss is computed, so no rate is searched
     rate.choose_rate_: [choose_rate_],
     baseline.choose_baseline_settings: [],

@@ -13,7 +13,9 @@ from torch import nn
 from harness.errors import UserError
 from harness.runner.advice.remedies import suggest_remedy
 from harness.runner.advice.shard_sizes import warn_about_efficiency
+from harness.runner.baselines.setups import make_sequential
 from harness.runner.evaluation.missed_target import Advice, revise_target_advice
+from harness.runner.identity import identify_problem
 from harness.runner.program.making import make_program
 
 SIZES = [24, 8, 4, 4]
@@ -76,7 +78,8 @@ def execute(run):
 def test_synchronous_steps_follow_the_gradient_of_the_pooled_loss(overrides):
     if "hardware=cpu" in overrides:  # the second worker has three users, and takes all their samples in each batch
         overrides += " algorithm.batch_size=16"
-    first, last = train(*overrides.split(), BY_SIZE, "budget.steps=3")
+    chosen = [BY_SIZE] if "local_sgd" in overrides else []  # the others average gradients, and have it by default
+    first, last = train(*overrides.split(), *chosen, "budget.steps=3")
     expected = first
     for _ in range(3):
         expected = expected - 0.02 * 2 * (expected - POOLED)
@@ -123,7 +126,7 @@ def test_a_native_pass_has_the_weight_that_autograd_has():
     steps = ["algorithm.batch_size=8", "algorithm.learning_rate=0.5", "budget.steps=3", "budget.observations=2"]
     machine = ["hardware=sim_ethernet", "hardware.num_workers=2", "tracking=none"]
     weights = []
-    for overrides in (["algorithm=all_reduce", BY_SIZE], ["algorithm=ddp", BY_SIZE], ["algorithm=all_reduce"]):
+    for overrides in (["algorithm=all_reduce"], ["algorithm=ddp"], ["algorithm=all_reduce", "data.weights=equal"]):
         weights.append(execute(setup(*problem, *steps, *machine, *overrides))[1])
     torch.testing.assert_close(weights[0], weights[1], rtol=1e-12, atol=1e-15)
     assert not torch.allclose(weights[0], weights[2])
@@ -148,9 +151,18 @@ def test_unequal_shards_are_noted_and_blamed_instead_of_the_rate():
     assert suggest_remedy("epochs", run, reached=False, is_faster_alone=True) == [BY_SIZE]
 
 
-@pytest.mark.parametrize("override", [BY_SIZE, "data=sharded", "hardware.num_workers=1"])
+@pytest.mark.parametrize("override", ["algorithm=all_reduce", "data=sharded", "hardware.num_workers=1"])
 def test_nothing_is_noted_where_sizes_do_not_matter(override):
-    assert not [note for note in checked(*command("algorithm=all_reduce", override))[1] if "shard" in note]
+    assert not [note for note in checked(*command("algorithm=gossip", override))[1] if "shard" in note]
+
+
+@pytest.mark.parametrize("override", ["data.weights=equal", "algorithm/combining=median", "algorithm=gossip"])
+def test_default_weights_give_way_and_leave_the_problem_and_the_baseline_as_they_are(override):
+    weighted = setup(*command("algorithm=all_reduce"))
+    equal = setup(*command("algorithm=all_reduce", override))
+    assert weighted.data.weighs_by_size and not equal.data.weighs_by_size
+    assert identify_problem(weighted) == identify_problem(equal)
+    assert make_sequential(weighted).data == make_sequential(equal).data
 
 
 @pytest.mark.parametrize(
