@@ -62,7 +62,7 @@ def parallelize(  # noqa: C901 - one `if` for each technique, in the order in wh
         tensors, experts, context = _prepare_splits(problem, worker, mesh, settings)
         float8 = Float8Layers(problem, settings.float8_recipe, settings.float8_skip)
         sharding = plan_sharding(problem, worker, mesh, settings, experts) if settings.uses_fsdp else None
-        compiler = _prepare_compiler(problem, worker, mesh, settings, tensors)
+        compiler = _prepare_compiler(problem, worker, settings, tensors)
 
     # 1. Build the model, on "meta" if it is large. In a pipeline, cut it and keep this worker's stages.
     model_class = LocalStages if settings.uses_axis("pipeline") else WholeModel
@@ -109,14 +109,11 @@ def parallelize(  # noqa: C901 - one `if` for each technique, in the order in wh
     return replica_class(algorithm, mesh, worker, problem, step)
 
 
-def _prepare_compiler(
-    problem: Problem, worker: Worker, mesh: WorkerMesh, settings: Parallelism, tensors: LayerSplit
-) -> Compiler | None:
+def _prepare_compiler(problem: Problem, worker: Worker, settings: Parallelism, tensors: LayerSplit) -> Compiler | None:
     """Return the compiler of the blocks, after giving it the loss; None if nothing is compiled."""
     if not settings.fused or explain_eager_blocks(problem, settings):
         return None
-    replica_ranks = mesh.ranks(*[axis.name for axis in settings.axes])
-    compiler = find_compiler(worker, static_shapes=bool(settings.checkpointing), replica_ranks=replica_ranks)
+    compiler = find_compiler(worker, static_shapes=bool(settings.checkpointing))
     if compiler and settings.fused is True and can_compile_loss(problem, settings):
         tensors.compile_objective(compiler)
     return compiler

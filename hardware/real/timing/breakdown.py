@@ -77,6 +77,7 @@ class Ledger:
         is_for_data: which of its waits were for data, shape (waits,); None if none was.
         thinned: which of its records `thinning.py` has kept, or None if they are complete.
         routes: the routes of its messages, or None if they are unknown.
+        pauses_for_all: (begin, end) of those of its pauses that stopped the whole run, as a compilation does.
     """
 
     finish_s: float
@@ -94,6 +95,7 @@ class Ledger:
     is_for_data: np.ndarray | None = None
     thinned: Thinned | None = None
     routes: MessageRoutes | None = None
+    pauses_for_all: Sequence[tuple[float, float]] = ()
 
 
 @dataclass(frozen=True)
@@ -125,6 +127,7 @@ def break_down(
         stops: the host times (begin, end) between which the whole run stood still.
     """
     # Put the events of all ranks on the run's clock. The stops count as pauses that delay the whole run.
+    stops = [*stops, *(pause for ledger in ledgers for pause in ledger.pauses_for_all)]
     clock = RunClock(start_s, [*(ledger.pauses for ledger in ledgers), stops], [*shares, 1.0])
     periods_s = [ledger.thinned.period_s for ledger in ledgers if ledger.thinned]
     end_s = max(ledger.finish_s for ledger in ledgers)

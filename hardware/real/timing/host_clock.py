@@ -24,6 +24,7 @@ class HostClock(Clock):
 
     Attributes:
         pauses: host times (begin, end) of every pause. A long run joins those in the gaps of `thinning.py`.
+        pauses_for_all: host times (begin, end) of the pauses for which all other ranks have waited.
         to_common_clock: converts host times to the clock that all ranks share.
         paused_cpu_s: CPU seconds that this thread spent in pauses and in its set-up.
         is_held: whether the worker is in its set-up, during which no fault is due.
@@ -35,6 +36,7 @@ class HostClock(Clock):
         self.start_s = start_s
         self._stopped_s = stopped_s
         self.pauses: list[tuple[float, float]] = []
+        self.pauses_for_all: list[tuple[float, float]] = []
         self.paused_cpu_s = 0.0
         self._paused_s = 0.0  # the total of the pauses that have ended, less the time that `stopped_s` counts
         self.is_held = False
@@ -103,6 +105,14 @@ class HostClock(Clock):
                 self.pauses.append((begin_s, end_s))
             self.paused_cpu_s += read_cpu_time() - begin_cpu_s
             self._paused_s += end_s - begin_s
+
+    @contextmanager
+    @override
+    def paused_for_all(self) -> Iterator[None]:
+        with self.paused():
+            begin_s = time.perf_counter()
+            yield
+            self.pauses_for_all.append((begin_s, time.perf_counter()))
 
     def interrupt_pause(self, begin_s: float, end_s: float) -> None:
         """Put a past span of host time on the clock. It must lie inside this thread's current pause."""

@@ -112,16 +112,20 @@ class WorldClock:
         details = ledger.details
         if details is not None:
             details = replace(details, steps=self.of_rank_0(details.steps))
-        pauses_s = self.of_rank_0(np.array(ledger.pauses).reshape(-1, 2))
         return replace(
             ledger,
             details=details,
             finish_s=float(self.of_rank_0(np.array(ledger.finish_s))),
-            pauses=[(float(begin_s), float(end_s)) for begin_s, end_s in pauses_s],
+            pauses=self._move_spans(ledger.pauses),
+            pauses_for_all=self._move_spans(ledger.pauses_for_all),
             collectives={name: self.of_rank_0(table) for name, table in ledger.collectives.items()},
             messages=self.of_rank_0(ledger.messages),
             waits=self.of_rank_0(ledger.waits),
         )
+
+    def _move_spans(self, spans_s: Sequence[tuple[float, float]]) -> list[tuple[float, float]]:
+        moved_s = self.of_rank_0(np.array(spans_s).reshape(-1, 2))
+        return [(float(begin_s), float(end_s)) for begin_s, end_s in moved_s]
 
     def facts(self) -> dict[str, Any]:
         """Return, on rank 0, the readings of every other clock before and after the run, for the manifest."""

@@ -29,6 +29,10 @@ class Clock(ABC):
     def paused(self) -> AbstractContextManager[None]:
         """Stop the clock for a block of work that is not part of the run, such as snapshots and logging."""
 
+    def paused_for_all(self) -> AbstractContextManager[None]:
+        """Stop the clock for a block that all other ranks wait for, so that the run's times leave all of it out."""
+        return self.paused()
+
     def read_elapsed_s(self) -> float:
         """Return the seconds since all ranks began, with the set-up and all pauses, so that ranks agree on them."""
         return self.setup_s + self.now()

@@ -19,6 +19,7 @@ COUNTERS = (
     "writes",  # the updates that torch has made to a shared model
     "absent",  # the workers that wait for their return; see `harness.core.worker.samples.presence`
     "compilations",  # the compilations of all real workers; see `harness.core.worker.untimed.compile_pauses`
+    "compiling",  # the real workers that are compiling now
     "killed_ns",  # the host time at which a fault has killed a real worker
     "ready",  # the real ranks whose set-up has ended
     "setup_ns",  # the time that their set-up took

@@ -20,7 +20,7 @@ all ranks train. A rank's own state lies in the worker's parts: the `Sampler` ha
 """
 
 from collections.abc import Hashable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from typing import Any
 
@@ -125,7 +125,7 @@ class Worker:
         turns = Decisions("turns", "takes turns", *recording)  # the order of the worker and its background activity
         times = Decisions("times", "reads the clock", *recording)  # the readings of the clock
         self._synchronization = Synchronization(place, self.num_workers)
-        self._compile_pauses = CompilePauses(place)
+        self._compile_pauses = CompilePauses(place, [rank for rank in range(self.num_workers) if rank != self.rank])
         self.memory = SharedMemory(place)
         self.progress = Progress(place)
         self.kernels = Kernels(place, program, self.sampler, self._synchronization, self._observer)
@@ -180,6 +180,8 @@ class Worker:
             self._refuse_off_the_clock("worker.observe")
         if samples and self.state._start.is_pending:
             self.state._start.skip_setup()
+        if self._compile_pauses.has_compiled:
+            self._compile_pauses.wait_for_peers()
         self._observer.observe(model, samples, updates, part)
 
     def measure(self, key: str, value: float | torch.Tensor) -> None:
@@ -311,7 +313,10 @@ class Worker:
         roles = get_attribute_roles(program.problem)
         models = BuiltModels(self.clock.paused, not algorithm.splits_model, attributes_too=saves, roles=roles)
         self.state._runtime[MODELS] = models
+        # A simulation runs compiled functions eagerly, and the threads of a native kernel run none.
+        may_compile = self.clock.kind == "wall" and not algorithm.releases_gil(program.problem)
         with (
+            self._compile_pauses.watching() if may_compile else nullcontext(),
             models.watching(),
             watch_originals(),
             use_rank_loss(self._loss),
@@ -357,7 +362,8 @@ class Worker:
     def _finish(self) -> None:
         """End a worker's training, and report its final model for the evaluation points that remain."""
         self.state._start.skip_setup()
-        self._compile_pauses.catch_up()
+        if self._compile_pauses.has_compiled:
+            self._compile_pauses.catch_up()
         self.state._finish()
         self.sampler._close()
         self._observer.send_last_note()

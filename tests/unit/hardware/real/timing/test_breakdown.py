@@ -42,6 +42,13 @@ def ledger(collectives, finish=10.0, busy=100.0, pauses=(), messages=(), waits=(
     return Ledger(START_S + finish, busy, shifted, tables, table(messages), waited, 8, None)
 
 
+@pytest.mark.parametrize("alone", [True, False])
+def test_the_compilation_of_any_rank_stops_the_whole_run(alone):
+    compiling = ledger([], pauses=[(2.0, 6.0)])
+    clock = broken_down([ledger([]), replace(compiling, pauses_for_all=compiling.pauses)], alone).clock
+    assert clock.at(np.array([START_S + 10])).tolist() == [6]
+
+
 def test_waiting_for_the_last_rank_is_idle_time_and_the_rest_is_communication():
     first = ledger([(1, 1, 4, 4)])
     last = ledger([(3, 3, 4, 4)])
