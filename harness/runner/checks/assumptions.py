@@ -28,9 +28,8 @@ from harness.state.model_copies import NEW_MODEL
 def check_assumptions(setup: Setup) -> list[str]:
     """Refuse a model that cannot be trained or evaluated, and return the caveats that the run will have."""
     problem = setup.problem
-    sharing = describe_sharing(problem)
-    if sharing and (setup.hardware.kind != "real" or setup.hardware.joins_world):  # a rank shares this process
-        raise UserError(f"{sharing}, so training and evaluation would overwrite each other's weights: {NEW_MODEL}")
+    if setup.hardware.kind != "real" or setup.hardware.joins_world:  # a rank shares this process
+        _check_shared_objects(setup)
     if isinstance(problem, Supervised) and type(problem).evaluate is Supervised.evaluate:
         refusal = try_eval_mode(problem).refusal
         if refusal:
@@ -41,6 +40,17 @@ def check_assumptions(setup: Setup) -> list[str]:
             raise UserError(f"{cause}: {fix}")
     _check_evaluated_attributes(setup)
     return [caveat.text for caveat in list_code_caveats(problem)]
+
+
+def _check_shared_objects(setup: Setup) -> None:
+    """Refuse a model or a loss with state that all its users in this process would share."""
+    if sharing := describe_sharing(setup.problem):
+        raise UserError(f"{sharing}, so training and evaluation would overwrite each other's weights: {NEW_MODEL}")
+    attributes = find_changed_attributes(setup.problem)
+    changed = join_names([name for name in attributes.changed if name.startswith(LOSS_PATH)])
+    if changed and attributes.is_loss_shared:
+        cause = f"training changes {changed} in one object, which the baseline and all ranks would share"
+        raise UserError(f"{cause}: let problem.loss name its class")
 
 
 def _check_evaluated_attributes(setup: Setup) -> None:

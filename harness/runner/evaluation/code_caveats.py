@@ -29,13 +29,8 @@ def list_code_caveats(problem: Problem) -> list[Caveat]:
 
 def _describe_attributes(attributes: ChangedAttributes) -> Iterator[Caveat]:
     """Yield a caveat on the attributes of the loss object that training changes."""
-    changed_in_loss = [name for name in attributes.changed if name.startswith(LOSS_PATH)]
-    loss_names = join_names([name for name in changed_in_loss if name in attributes.missed])
-    if changed_in_loss and attributes.is_loss_shared:
-        name = changed_in_loss[0]
-        sentence = f"training changes {name}, and the baselines and all ranks in one process share that loss"
-        yield Caveat("state", f"{sentence}, so the result may be wrong", "let problem.loss name its class")
-    elif loss_names:
+    loss_names = join_names([name for name in attributes.missed if name.startswith(LOSS_PATH)])
+    if loss_names:
         sentence = f"training changes {loss_names}, but the loss is evaluated in its initial state"
         yield Caveat("evaluation", sentence, "move that state into a buffer of the model, or ignore it in eval mode")
 

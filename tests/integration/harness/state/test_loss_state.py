@@ -1,6 +1,7 @@
 """Only a rank's own training advances the state of its loss, and checkpoints hold that state."""
 
 from collections import deque
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -10,6 +11,7 @@ from own_losses import SPLITS, by_pytorch, padded, problem_of, tagger, tokens
 from own_models import by_twinclock, checked
 from torch import nn
 
+from harness.errors import UserError
 from harness.state.kept_attributes import list_owners
 from harness.state.loss_state import LOSS_PATH
 from harness.state.part_states import PartStates, convert_loss_state
@@ -177,3 +179,16 @@ def test_a_python_generator_is_named_as_lost() -> None:
     states = PartStates(list_owners(loss, LOSS_PATH))
     next(loss.weights)
     assert states.list_changed() == {"problem.loss.weights": False}
+
+
+MADE_AT_IMPORT = Annealed()
+
+
+def get_shared_loss() -> Annealed:
+    return MADE_AT_IMPORT
+
+
+def test_a_simulation_refuses_a_loss_with_state_that_all_ranks_would_share() -> None:
+    problem = replace(problem_of(tagger(), padded(), tokens), loss_={"_target_": f"{__name__}.get_shared_loss"})
+    with pytest.raises(UserError, match=r"training changes problem\.loss\.calls, .* all ranks would share"):
+        checked(problem, "algorithm=all_reduce")
