@@ -15,6 +15,7 @@ from harness.runner.building.components import build_unscaled_setup, rebuild_com
 from harness.runner.scaling import Scaling, read_collectives, read_stored_scaling
 from harness.runner.setup import Setup
 from harness.settings.from_environment import settings_from_environment, with_types
+from harness.settings.secret_settings import hide_secrets_
 
 
 @remember_interrupts()
@@ -29,6 +30,7 @@ def build_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
     """
     EARLY.clear()
     _limit_threads()
+    hide_secrets_(config)  # the caller may have made the configuration itself
     try:
         setup = build_unscaled_setup(config, kept)
         return _scale_setup(setup, _find_scaling(setup))

@@ -18,6 +18,7 @@ from harness.settings.folders import CONF
 from harness.settings.invocation import make_current
 from harness.settings.migrating import migrate_compositions
 from harness.settings.registrations import import_registrations_on_demand
+from harness.settings.secret_settings import hide_in_compositions
 
 
 def composed(overrides: Sequence[str], config_dir: Path | None = None, as_hydra: bool = False) -> DictConfig:
@@ -94,3 +95,4 @@ omegaconf_speed.speed_up()
 nesting.limit_nesting()
 import_registrations_on_demand()
 migrate_compositions()
+hide_in_compositions()

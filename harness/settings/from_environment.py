@@ -2,6 +2,7 @@
 
 A record has the setting as it was written and a hash of its value, such as `https://${oc.env:TOKEN}@host #5d41402a`.
 Numbers, truth values and choices among fixed words are recorded as they are, since comparisons compute with them.
+A secret that is typed or written in a file has become such a setting before (`harness/records/secret_values.py`).
 """
 
 import os
@@ -17,7 +18,8 @@ from omegaconf.resolvers import oc
 
 from harness.environment.hidden import SHORTEST, hide
 from harness.errors import UserError
-from harness.records.canonical import digest, plain
+from harness.records.canonical import plain
+from harness.records.secret_values import hide_value, list_variables, mask_secrets, write_placeholder
 from harness.rules import hints_of
 
 # The variables that W&B reads itself and displays, so they are not hidden. conf/tracking/wandb.yaml has them too.
@@ -59,7 +61,8 @@ def settings_from_environment(config: DictConfig) -> list[FromEnvironment]:
                 if isinstance(text, str) and "${" in text:
                     value = plain(_resolve_setting(config, key))
                     if variables:
-                        settings.append(FromEnvironment(key, value, f"{text} #{_hash_value(value)}", dict(variables)))
+                        recorded = write_placeholder(_choose_text(key, text, value, variables), value)
+                        settings.append(FromEnvironment(key, value, recorded, dict(variables)))
     return settings
 
 
@@ -135,6 +138,13 @@ def as_written(texts: Any) -> list[str]:
     return list(map(str, OmegaConf.to_container(texts) or ()))
 
 
+def has_other_text(then: Any, now: Any) -> bool:
+    """Return whether two placeholders with secrets differ in more than these, as two addresses may."""
+    if not all(is_hidden(recorded) and list_variables(recorded) for recorded in (then, now)):
+        return False
+    return mask_secrets(then).rpartition(" #")[0] != mask_secrets(now).rpartition(" #")[0]
+
+
 def is_hidden(recorded: Any) -> bool:
     """Return whether a recorded value is the placeholder for a value from the environment."""
     return isinstance(recorded, str) and _HIDDEN.fullmatch(recorded) is not None
@@ -142,7 +152,7 @@ def is_hidden(recorded: Any) -> bool:
 
 def stands_for(recorded: Any, value: Any) -> bool:
     """Return whether `recorded` is the placeholder for `value`, judged by its hash."""
-    return is_hidden(recorded) and recorded.endswith(f" #{_hash_value(value)}")
+    return is_hidden(recorded) and recorded.endswith(write_placeholder("", value))
 
 
 def dotted(key: Key) -> str:
@@ -182,7 +192,8 @@ def _unhide_by_type(setting: FromEnvironment, built: Mapping[str, Any]) -> FromE
         hint = None
     is_choice = any(get_origin(member) is Literal for member in (hint, *get_args(hint)))
     has_text = any(isinstance(part, str) for key, leaf in leaves(value) for part in (leaf, *key))
-    stays_hidden = has_text and not (is_choice or _is_naming(setting.key))
+    is_secret = any(map(list_variables, setting.variables))
+    stays_hidden = (has_text or is_secret) and not (is_choice or _is_naming(setting.key))
     return setting if stays_hidden else replace(setting, recorded=value)
 
 
@@ -196,8 +207,13 @@ def _resolve_setting(config: Any, key: Key) -> Any:
     return OmegaConf.to_container(config, resolve=True) if OmegaConf.is_config(config) else config
 
 
-def _hash_value(value: Any) -> str:
-    return digest(["a value from the environment", value])[:8]
+def _choose_text(key: Key, written: str, value: Any, variables: Mapping[str, str]) -> str:
+    """Return the text of a placeholder. For a secret it does not depend on the settings through which that has come."""
+    if not all(map(list_variables, variables)):
+        return written
+    hidden = hide_value(next(name for name in reversed(key) if isinstance(name, str)), value)
+    is_complete = isinstance(hidden, str) and not any(secret in hidden for secret in variables.values())
+    return hidden if is_complete and hidden != value else written
 
 
 @contextmanager

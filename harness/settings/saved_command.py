@@ -20,6 +20,7 @@ from typing import Self
 from harness.environment.working_directory import work_in
 from harness.errors import UserError
 from harness.records.places import Places
+from harness.records.secret_values import hide_arguments
 from harness.settings.arguments import is_override
 from harness.settings.composing import quoted
 from harness.settings.folders import CONF, CONFIG_DIR, folders, shown
@@ -46,7 +47,7 @@ class SavedCommand:
         """Return the command in a JSON file of a folder; None if it has none."""
         try:
             content = json.loads((directory / file).read_text(encoding="utf-8"))
-            return cls(list(map(str, content["arguments"])), Places.of(directory, content))
+            return cls(hide_arguments(map(str, content["arguments"])), Places.of(directory, content))
         except OSError, ValueError, LookupError, TypeError:
             return None
 

@@ -29,6 +29,7 @@ from harness.environment import torch_versions
 from harness.errors import UserError, require
 from harness.records.canonical import digest
 from harness.records.manifest import RunInfo, new_run_id, run_name
+from harness.records.secret_values import hide_script_arguments
 from harness.records.tracking import Tracking
 from harness.records.tracking.users_tracker import wrap_tracker
 from harness.settings.build import build
@@ -145,7 +146,8 @@ def _describe_run(options: Options, hardware: Hardware, config: DictConfig, swee
     num_ranks = hardware.workers_offered
     assert source is not None
     name = re.sub(r"[^\w.+-]", "_", str(options.script) if options.is_module else source.stem)[:48]
-    script = {"source": hashlib.sha256(source.read_bytes()).hexdigest()[:8], "arguments": shlex.join(options.arguments)}
+    arguments = shlex.join(hide_script_arguments(options.arguments))
+    script = {"source": hashlib.sha256(source.read_bytes()).hexdigest()[:8], "arguments": arguments}
     plain = {key: cast(Any, OmegaConf.to_container(config[key], resolve=True)) for key in ("hardware", "tracking")}
     torchrun = {"nnodes": options.num_nodes, "nproc_per_node": options.ranks_per_node, "flags": options.agent.flags}
     plain |= {

@@ -15,6 +15,7 @@ from algorithms.parts.pipeline.schedules import Interleaved
 from algorithms.parts.pipeline.stages import most_stages
 from harness.commands.plan.question import AXES, Question
 from harness.commands.plan.weights import experts_of
+from harness.records.secret_values import hide_arguments
 from harness.runner.setup import Setup
 from harness.terminal.commands import typed
 
@@ -86,7 +87,7 @@ class Layout:
         folder = ["--config-dir", str(question.config_dir)] if question.config_dir else []
         user_settings = [setting for setting in question.settings if setting.partition("=")[0] not in overrides]
         layout_settings = [f"{key}={value}" for key, value in overrides.items()]
-        return f"{typed('run')} {shlex.join([*folder, *user_settings, *layout_settings])}"
+        return f"{typed('run')} {shlex.join([*folder, *hide_arguments(user_settings), *layout_settings])}"
 
     def _degrees(self) -> dict[str, int]:
         return {axis: getattr(self, axis) for axis in AXES if axis != "data"}

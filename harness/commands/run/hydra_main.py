@@ -25,12 +25,14 @@ from harness.environment.importing import import_without_collecting
 from harness.environment.interrupts import handle_interrupts, remember_interrupts
 from harness.environment.user_signals import as_sigterm
 from harness.errors import REMEDIES, UserError, unwritable
+from harness.records.secret_values import hide_arguments
 from harness.runner.resume.unused_folder import delete_run_folder
 from harness.settings.arguments import is_override, is_sweep, without_settings_of_swept
 from harness.settings.composing import quoted
 from harness.settings.invocation import Invocation
 from harness.settings.mistakes import MISTAKES, say, sentence
 from harness.settings.outside_hydra import composed_as_typed
+from harness.settings.secret_settings import require_secrets
 
 
 def command_line(main: Callable[[], None]) -> None:
@@ -106,6 +108,7 @@ def _run_follower(world: World) -> int:
         with suppress(*MISTAKES):  # rank 0 reports these mistakes
             arguments = list(map(quoted, from_agent(sys.argv[1:])))
             sys.argv[1:] = continued(arguments, says=False)  # expands resume=, and changes to that run's directory
+            require_secrets(sys.argv[1:])
         import_without_collecting("harness.commands.run.following")
         from harness.commands.run.following import following  # noqa: PLC0415 - imports torch, unlike --help
 
@@ -164,16 +167,17 @@ def for_hydra(arguments: Sequence[str]) -> list[str]:
     """Return the arguments with the flags first, since Hydra's parser needs all overrides next to each other.
 
     Raises:
-        UserError: if there is a flag that Hydra does not know, or a sweeper has wrong settings.
+        UserError: if there is a flag that Hydra does not know, a sweeper has wrong settings, or a secret is missing.
     """
     _, unparsed = get_args_parser().parse_known_args(arguments)
     unknown = [word for word in unparsed if word.startswith("-")]
     if unknown:
         raise UserError(f"{unknown[0]} is not a flag: write settings as key=value, such as budget.epochs=2")
-    arguments = [quoted(argument) for argument in arguments]
+    arguments = hide_arguments(map(quoted, arguments))
     if is_sweep(arguments):
         check_sweeper_settings(arguments)
     Report.arguments = continued(arguments)  # with resume=, the arguments of the earlier command
+    require_secrets(Report.arguments)
     arguments = without_settings_of_swept(Report.arguments) if is_sweep(Report.arguments) else Report.arguments
     return sorted(arguments, key=is_override)  # a stable sort: flags and their values, then overrides
 

@@ -10,6 +10,7 @@ from hydra.core.override_parser.types import Quote, QuotedString
 from harness.commands.sweeps.resume import KEY, saved_arguments, sweep_continued, sweep_restarted
 from harness.errors import UserError
 from harness.records.jobs import AUTO, jobs_of
+from harness.records.secret_values import export_secrets, hide_arguments
 from harness.runner.resume.command import describe_command
 from harness.settings.arguments import is_override, is_sweep, list_changed_overrides, read_setting_key, select_options
 from harness.settings.default_problem import choose_default_problem, list_default_problems
@@ -17,6 +18,7 @@ from harness.settings.from_environment import settings_from_environment
 from harness.settings.invocation import Invocation
 from harness.settings.outside_hydra import composed_as_typed, name_stored_problem
 from harness.settings.saved_command import SavedCommand
+from harness.settings.secret_settings import take_secrets
 
 
 def continued(arguments: Sequence[str], says: bool = True) -> list[str]:
@@ -29,7 +31,8 @@ def continued(arguments: Sequence[str], says: bool = True) -> list[str]:
         UserError: if there is no such sweep, or the overrides beside `resume=` lack one of its values.
     """
     resumes = [argument for argument in arguments if argument.startswith(KEY)]
-    others = [argument for argument in arguments if argument not in resumes]
+    others = hide_arguments(argument for argument in arguments if argument not in resumes)
+    export_secrets(" ".join(others))
     name = resumes[-1].removeprefix(KEY) if resumes else None
     if name and name[0] in ("'", '"') and name[-1] == name[0]:
         name = name[1:-1]
@@ -101,7 +104,7 @@ def _continue_run(name: str, typed: Sequence[str], says: bool) -> list[str]:
     command = SavedCommand.read(directory, "manifest.json")
     if command is None:
         raise UserError(f"{setting} names a run without checkpoints: start a new one with checkpoint.every_s=600")
-    saved, typed = command.entered(typed, says)  # this also changes to the run's working directory
+    saved, typed = command.entered(take_secrets(command.arguments, typed), says)  # changes the working directory
     changed_keys = set(map(_get_key, list_changed_overrides(saved, typed)))
     changed_keys |= {key.lstrip("+") for key in changed_keys}  # a saved `key=1` must not come before a typed `+key=2`
     superseded = [word for word in filter(is_override, saved) if _get_key(word) in changed_keys or word in typed]

@@ -14,9 +14,11 @@ from harness.environment.importing import import_without_collecting
 from harness.errors import UserError
 from harness.records.jobs import AUTO, Command, jobs_of
 from harness.records.migrations.formats import NewerFormat
+from harness.records.secret_values import list_variables
 from harness.settings.arguments import RESUMES, is_override, of_hydra, select_last_overrides
 from harness.settings.folders import CONF, CONFIG_DIR, SWEEP_FILE, folders, shown
 from harness.settings.saved_command import SavedCommand
+from harness.settings.secret_settings import has_settings, take_secrets
 from harness.terminal.calls import choose_wording
 from harness.terminal.commands import typed
 
@@ -89,10 +91,12 @@ def sweep_continued(name: str, rest: Sequence[str]) -> list[str]:
     Raises:
         UserError: if there is no such sweep, or `rest` lacks one of its values.
     """
-    saved = _find_last(rest) if name == "last" else SavedSweep.read(Path(name))
+    identifying = rest if has_settings(rest) else [argument for argument in rest if not list_variables(argument)]
+    saved = _find_last(identifying) if name == "last" else SavedSweep.read(Path(name))
     if saved is None:
         example = f"such as runs/sweeps/<time>, or be last or {AUTO}"
         raise UserError(f"{KEY}{name} must name the folder of a sweep, {example}: this is not one")
+    rest = take_secrets(saved.command.arguments, rest)
     is_same = _is_repeated(saved, rest)
     if not is_same and (difference := explain_lost_value(saved.typed, rest)):
         raise saved.refuse_extension(difference)

@@ -22,6 +22,7 @@ from harness.records.canonical import digest, to_json
 from harness.records.migrations import formats
 from harness.records.migrations.sweeps import Fit, Overrides, recover_jobs
 from harness.records.places import places_entry
+from harness.records.secret_values import hide_arguments, reveal_secrets
 from harness.settings.arguments import is_override, of_hydra
 from harness.settings.folders import SWEEP_FILE, folders, shown
 from harness.settings.saved_command import SavedCommand
@@ -87,7 +88,8 @@ class SavedSweep:
         jobs = []
         try:
             for entry in self.content["jobs"]:
-                jobs.append(SavedJob(list(map(self.command.move_paths, entry["overrides"])), str(entry["folder"])))
+                overrides = hide_arguments(map(self.command.move_paths, entry["overrides"]))
+                jobs.append(SavedJob(overrides, str(entry["folder"])))
         except LookupError, TypeError:
             return []
         return jobs
@@ -128,7 +130,7 @@ def save_sweep(directory: Path, arguments: Sequence[str], jobs: Sequence[SavedJo
 
 def identify_sweep(arguments: Sequence[str]) -> str:
     """Return a hash of the overrides that decide a sweep's runs, and of the environment variables that they use."""
-    overrides = set(filter(decides_runs, arguments))
+    overrides = set(map(reveal_secrets, filter(decides_runs, arguments)))
     values = [os.environ.get(name) for name in sorted(re.findall(r"oc\.env:(\w+)", " ".join(overrides)))]
     return digest([overrides, folders(arguments)[1:], values])
 
@@ -145,4 +147,4 @@ def list_task_overrides(arguments: Sequence[str]) -> list[str]:
 
 def list_params(params: Mapping[Any, Any] | None) -> list[str]:
     """Return the overrides that the setting `hydra.sweeper.params` stands for."""
-    return [f"{key}={value}" for key, value in (params or {}).items()]
+    return hide_arguments(f"{key}={value}" for key, value in (params or {}).items())

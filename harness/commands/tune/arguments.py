@@ -9,6 +9,7 @@ from harness.commands.tune.folder import continued
 from harness.environment.importing import import_without_collecting
 from harness.environment.sizes import MOST_SEEDS, PROCESSES, check_on_cores
 from harness.errors import require
+from harness.records.secret_values import hide_arguments, may_have_secret
 from harness.terminal.commands import typed
 
 _EPILOG = """Settings are those of `twinclock run`, and each combination of their comma-separated values is tuned.
@@ -57,9 +58,20 @@ def _check_figures(folder: Path) -> None:
 
 def tuned_as_typed(typed_arguments: list[str]) -> tuple[list[dict[str, Any]], bool]:
     """Run the tuning that a command line asks for; see `command.tune`."""
-    arguments, folder = continued(typed_arguments)
+    arguments, folder = continued(_hide_typed_secrets(typed_arguments))
     options = parsed(arguments)
     import_without_collecting("harness.commands.tune.command")
     from harness.commands.tune.command import tune  # noqa: PLC0415 - imports torch, unlike --help
+    from harness.settings.secret_settings import require_secrets  # noqa: PLC0415
 
+    require_secrets(arguments)
     return tune(options, arguments, folder)
+
+
+def _hide_typed_secrets(arguments: list[str]) -> list[str]:
+    """Return the arguments without secrets. Those that have none stay as typed, without further quotes."""
+    if not any(map(may_have_secret, arguments)):
+        return arguments
+    from harness.settings.composing import quoted  # noqa: PLC0415 - imports Hydra, unlike --help
+
+    return [hide_arguments([quoted(word)])[0] if may_have_secret(word) else word for word in arguments]

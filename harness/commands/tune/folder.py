@@ -68,6 +68,7 @@ def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:
         return list(arguments), None
     from harness.settings.arguments import list_changed_overrides  # noqa: PLC0415 - imports Hydra, unlike --help
     from harness.settings.saved_command import SavedCommand  # noqa: PLC0415
+    from harness.settings.secret_settings import take_secrets  # noqa: PLC0415
 
     rest = [argument for argument in arguments if argument not in resumes]
     name = resumes[-1].removeprefix("resume=")
@@ -79,6 +80,7 @@ def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:
         read_arguments(folder)  # this refuses a damaged or newer file
     if (command := SavedCommand.read(folder, TUNING_FILE)) is None:
         raise UserError(f"resume={name} must name a tuning, such as runs/tunings/<time>: {folder} is none")
+    rest = take_secrets(command.arguments, rest)
     for word in list_changed_overrides(command.arguments, rest):
         is_allowed = word.startswith(MAY_CHANGE)
         require(is_allowed, f"resume={name}", "continues with its own settings: leave out others, or resume=", word)

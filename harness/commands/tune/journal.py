@@ -20,6 +20,7 @@ from harness.records import mixed_loss
 from harness.records.canonical import to_json
 from harness.records.dependencies import WrittenFiles
 from harness.records.record import Record
+from harness.records.secret_values import hide_arguments
 from harness.settings.arguments import of_hydra, read_setting_key
 from harness.settings.folders import TUNING_FILE
 from harness.settings.saved_command import SavedCommand
@@ -128,7 +129,8 @@ class Journal:
             return trial
         has_named_problem = "problem" in map(read_setting_key, self._saved.get("arguments", ["problem"]))
         ignored = MAY_CHANGE if has_named_problem else (*MAY_CHANGE, "problem=")
-        overrides = tuple(re.sub("['\"]", "", word) for word in case.overrides if not word.startswith(ignored))
+        relevant = hide_arguments(word for word in case.overrides if not word.startswith(ignored))
+        overrides = tuple(re.sub(r"""['"\\]""", "", word) for word in relevant)
         hidden = tuple(word for word in case.hidden if not of_hydra(word))
         case = replace(case, overrides=overrides, hidden=hidden, config_dir=None, folder=Path(case.folder).name)
         return replace(trial, case=case)

@@ -11,6 +11,7 @@ from harness.records import curve_samples, mixed_loss
 from harness.records.migrations import formats, unrecorded_defaults
 from harness.records.migrations.formats import MANIFEST_FORMAT, Release, check_format, make_read_error, read_release
 from harness.records.migrations.names import rename_classes_
+from harness.records.secret_values import hide_arguments, hide_value, write_placeholder
 from harness.target import LOSS
 
 type Manifest = dict[str, Any]
@@ -175,6 +176,22 @@ def _add_class_defaults_(manifest: Manifest) -> None:
         manifest["defaults"] = unrecorded_defaults.list_defaults(_get_sections(manifest) | manifest["config"])
 
 
+def _hide_secrets_(manifest: Manifest) -> None:
+    """Hide the secrets that the run has recorded, so that it keeps the row of its command and no report shows them."""
+
+    def hide(key: str, node: Any) -> Any:
+        if isinstance(node, dict):
+            return {name: hide(name, child) for name, child in node.items()}
+        if isinstance(node, list):
+            return [hide(key, child) for child in node]
+        hidden = hide_value(key, node)
+        return node if hidden is node or hidden == node else write_placeholder(hidden, node)
+
+    manifest["config"] = hide("", manifest["config"])
+    if "arguments" in manifest:
+        manifest["arguments"] = hide_arguments(manifest["arguments"])
+
+
 # The steps in their order, each after the last release that needs it.
 STEPS: tuple[tuple[Release, Callable[[Manifest], None]], ...] = (
     ((0, 1), _state_release_),
@@ -189,4 +206,5 @@ STEPS: tuple[tuple[Release, Callable[[Manifest], None]], ...] = (
     ((0, 14), _count_hosts_),
     ((0, 20), _add_class_defaults_),
     ((0, 22), _state_first_test_samples_),
+    ((0, 22), _hide_secrets_),
 )

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
+from harness.environment.hidden import scrubbed
 from harness.environment.patching import patch
 from harness.environment.working_directory import project_folder
 from harness.errors import UserError
@@ -218,7 +219,7 @@ def begin(
         silent=True,
         x_disable_stats=not on_gpus,  # W&B's system monitor would disturb workers on CPUs
     )
-    with _explain_wait(timeout_s):
+    with _explain_wait(timeout_s), patch(sys, "argv", list(map(scrubbed, sys.argv))):  # W&B uploads the command line
         return wandb.init(
             project=settings.project,
             entity=settings.entity,

@@ -7,6 +7,7 @@ from pathlib import Path
 from omegaconf import DictConfig
 
 from harness.records.jobs import AUTO, Command, Job, jobs_of
+from harness.records.secret_values import list_variables, reveal_secrets
 from harness.settings.folders import folders
 from harness.settings.from_environment import FromEnvironment, dotted
 from harness.settings.invocation import Invocation
@@ -23,11 +24,12 @@ def describe_command(
     runs_dir = Path(invocation.hydra.runtime.cwd, config.runs_dir)
     users_folders = (invocation.hydra.runtime.cwd, *list_users_folders(invocation))
     choices = {**invocation.choices, "problem": problem}
-    identity = {
-        "overrides": sorted(drop_resume(invocation.overrides)),
+    variables = [setting for setting in from_environment if not all(map(list_variables, setting.variables))]
+    identity = {  # only its hash is stored
+        "overrides": sorted(map(reveal_secrets, drop_resume(invocation.overrides))),
         "options": [choices[group] for group in NAMING],
         "folders": [os.path.relpath(folder, runs_dir) for folder in users_folders],
-        "environment": {dotted(setting.key): setting.value for setting in from_environment},
+        "environment": {dotted(setting.key): setting.value for setting in variables},
     }
     return Command(runs_dir, identity, jobs)
 

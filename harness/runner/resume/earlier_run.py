@@ -31,7 +31,7 @@ from harness.runner.setup import Setup
 from harness.settings.build import setting_names
 from harness.settings.defaults import Defaults
 from harness.settings.folders import shown
-from harness.settings.from_environment import Key, dotted, is_hidden, stands_for
+from harness.settings.from_environment import Key, dotted, has_other_text, is_hidden, stands_for
 from harness.settings.invocation import Invocation
 from harness.terminal.commands import typed
 
@@ -109,7 +109,7 @@ class Earlier(Record):
     def notes(self) -> list[str]:
         """Return one line for each change to the environment or the code since the run last started."""
         manifest, changed_keys = self._compare_environment()
-        notes = [f"{key} comes from the environment, and has another value than before" for key in changed_keys]
+        notes = [f"{key} is hidden in the record, and has another value than before" for key in changed_keys]
         if files := users_code.changed_files(manifest.get("code", {})):
             notes.append(f"your code has changed since the run last started: {', '.join(map(shown, files))}")
         return notes
@@ -128,6 +128,8 @@ class Earlier(Record):
         def update_stored(then: Any, now: Any, key: Key) -> Any:
             """Return the stored value `then`, with the present values of hidden settings and of moved paths."""
             setting = from_environment.get(dotted(key))
+            if setting and has_other_text(then, setting.recorded):
+                return then
             if setting and (is_hidden(setting.recorded) or then == setting.recorded):
                 if then not in (setting.recorded, now) and not stands_for(then, now):
                     changed_keys.append(dotted(key))

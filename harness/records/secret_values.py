@@ -1,0 +1,178 @@
+"""Moves tokens and passwords out of settings, into environment variables, which records hide already.
+
+`token=abc` becomes `token=${oc.env:TWINCLOCK_SECRET_1A2B3C4D}` before anything is written. The variable is named by a
+hash of its value, so every process gives a secret the same name. Workers and the jobs of a launcher inherit it.
+"""
+
+import os
+import re
+from collections.abc import Iterable
+from dataclasses import replace
+from functools import lru_cache
+from typing import Any
+
+from harness.environment.hidden import hide
+from harness.records.canonical import digest
+
+PREFIX = "TWINCLOCK_SECRET_"
+_VARIABLE = re.compile(rf"{PREFIX}[0-9A-F]{{8}}")
+# Hydra escapes the braces and the colon in the overrides of a sweep's jobs.
+_REFERENCE = re.compile(
+    rf"(?P<number>\$\{{oc\.decode:)?\$\\?\{{oc\.env\\?:(?P<name>{_VARIABLE.pattern})\\?\}}(?(1)\}})"
+)
+_SECRET_KEY = re.compile(
+    r"(?:.*_)?(?:password|passwd|passphrase|secret|apikey|auth|authorization|credentials?"
+    r"|(?:api|access|secret|private|account|auth|license|encryption|subscription|wandb|openai)_key)"
+)
+_TOKEN_KEY = re.compile(r"(?:(?P<kind>.*)_)?token")
+_OF_TOKENIZERS = re.compile(  # the words that make a key such as `pad_token` name a piece of text
+    "pad|padding|bos|eos|sos|eot|eod|unk|unknown|oov|sep|separator|cls|class|mask|blank|start|begin|end|stop|special"
+    "|image|video|audio|first|last|next|prefix|suffix|prompt|pooling|placeholder|null|space|newline|per"
+)
+_MARKUP = re.compile(r"<.*>|\[.*\]")  # a token of a tokenizer, such as <s> or [MASK]
+_INTERPOLATION = r"\$\{[^}]*\}"
+_IN_TEXT = (  # each pattern matches what precedes a secret, and then the secret
+    re.compile(rf"(\w://(?:{_INTERPOLATION}|[^/\s:@$])*:)([^/\s]+)(?=@)"),  # the password of an address
+    re.compile(r"(https?://)([\w-]{20,})(?=@)"),  # a token in the place of the user's name
+)
+_ASSIGNMENT = re.compile(r"(?<![\w-])([\w-]+)=([^\s&;,'\"$][^\s&;,'\"]*)")  # as in the query of an address
+_SMALLEST_NUMBER = 1000  # a smaller one is a count or an index
+
+_values: dict[str, str] = {}  # the secrets that this process has met, by their variables
+
+
+@lru_cache(4096)
+def is_secret_key(key: str) -> bool:
+    """Return whether the last part of a dotted key names a secret.
+
+    >>> [*map(is_secret_key, ["problem.token", "HF_TOKEN", "apiKey", "db_password", "max_tokens", "pad_token", "key"])]
+    [True, True, True, True, False, False, False]
+    """
+    name = re.sub(r"(?<=[a-z])(?=[A-Z])|-", "_", key.rpartition(".")[2].lstrip("+-")).lower()
+    if token := _TOKEN_KEY.fullmatch(name):
+        return not any(map(_OF_TOKENIZERS.fullmatch, (token["kind"] or "").split("_")))
+    return _SECRET_KEY.fullmatch(name) is not None
+
+
+def hide_value(key: str, value: Any) -> Any:
+    """Return a setting's value with a reference in place of each secret. The items of a list have the list's key."""
+    if type(value) is int and value >= _SMALLEST_NUMBER and is_secret_key(key) and not key.lower().endswith("token"):
+        return f"${{oc.decode:{_refer_to(str(value))}}}"
+    if not isinstance(value, str) or value in ("", "???"):
+        return value
+    if is_secret_key(key) and "${" not in value:
+        is_markup = key.lower().endswith("token") and _MARKUP.fullmatch(value)
+        return value if is_markup else _refer_to(value)
+    if "@" in value:
+        for pattern in _IN_TEXT:
+            value = pattern.sub(lambda match: match[0] if "${" in match[2] else match[1] + _refer_to(match[2]), value)
+    return _ASSIGNMENT.sub(_hide_assignment, value) if "=" in value else value
+
+
+def hide_arguments(arguments: Iterable[str]) -> list[str]:
+    """Return a command line with references in place of the secrets in its overrides. All other words stay as typed."""
+    return [_hide_override(argument) if may_have_secret(argument) else argument for argument in arguments]
+
+
+def hide_script_arguments(arguments: Iterable[str]) -> list[str]:
+    """Return a script's arguments without secrets, such as the word after `--token`."""
+    hidden = []
+    flag = ""
+    for argument in arguments:
+        hidden.append(hide_value("" if argument.startswith("-") else flag, argument))
+        flag = argument if argument.startswith("-") and "=" not in argument else ""
+    return hidden
+
+
+def write_placeholder(text: str, value: Any) -> str:
+    """Return what a record stores for a hidden value: the setting as it is written, and a hash of the value."""
+    return f"{text} #{digest(['a value from the environment', value])[:8]}"
+
+
+def list_variables(text: str) -> list[str]:
+    """Return the variables of the secrets to which a text refers, in their order."""
+    return _VARIABLE.findall(text)
+
+
+def find_secret(variable: str) -> str | None:
+    """Return the value of a secret; None if neither the environment nor this process has it."""
+    return os.environ.get(variable, _values.get(variable))
+
+
+def export_secrets(text: str) -> None:
+    """Put the secrets to which a text refers into the environment, as far as this process has them."""
+    for variable in list_variables(text):
+        if variable in _values:
+            os.environ.setdefault(variable, _values[variable])
+
+
+def reveal_secrets(text: str) -> str:
+    """Return a text with the known secrets in place of their references, for a hash. It must not be written."""
+    return _REFERENCE.sub(lambda match: find_secret(match["name"]) or match[0], text)
+
+
+def mask_secrets(text: str) -> str:
+    """Return a text with the word SECRET in place of each reference to a secret."""
+    return _REFERENCE.sub("SECRET", text)
+
+
+def _refer_to(secret: str) -> str:
+    variable = PREFIX + digest(["a secret", secret])[:8].upper()
+    _values[variable] = secret
+    hide(secret, variable)
+    return f"${{oc.env:{variable}}}"
+
+
+def _hide_assignment(match: re.Match[str]) -> str:
+    key, text = match.groups()
+    if key.lower().rpartition("-")[2] in ("sig", "signature"):  # the address is signed
+        return f"{key}={_refer_to(text)}"
+    is_choice = text.lower() in ("true", "false", "null", "none")
+    return f"{key}={hide_value(key, text)}" if is_secret_key(key) and not is_choice else match[0]
+
+
+def may_have_secret(argument: str) -> bool:
+    """Return whether an argument may be an override with a secret. This is much quicker than parsing it."""
+    if argument.startswith("-") or "=" not in argument:
+        return False
+    has_address = "//" in argument and ("@" in argument or "?" in argument)
+    return has_address or any(map(is_secret_key, re.findall(r"([\w-]+)\s*\\?[=:]", argument)))
+
+
+def _hide_override(override: str) -> str:
+    # Hydra is imported only here, since readers of records need none of it otherwise.
+    from hydra.core.override_parser.overrides_parser import OverridesParser  # noqa: PLC0415
+    from hydra.core.override_parser.types import ChoiceSweep  # noqa: PLC0415
+    from hydra.errors import HydraException  # noqa: PLC0415
+
+    key = override.partition("=")[0]
+    try:
+        value = OverridesParser.create().parse_overrides([override])[0]._value
+    except HydraException:  # the command reports this mistake, before it writes any file
+        return override
+    values = value.list if isinstance(value, ChoiceSweep) else [value]
+    hidden = [_hide_parsed(key, choice) for choice in values]
+    return override if hidden == values else f"{key}={','.join(map(_format_parsed, hidden))}"
+
+
+def _hide_parsed(key: str, value: Any) -> Any:
+    """Return a value of Hydra's parser without secrets. A text in quotes is an object with the field `text`."""
+    if isinstance(value, dict):
+        return {name: _hide_parsed(str(name), child) for name, child in value.items()}
+    if isinstance(value, list):
+        return [_hide_parsed(key, child) for child in value]
+    return replace(value, text=hide_value(key, value.text)) if hasattr(value, "text") else hide_value(key, value)
+
+
+def _format_parsed(value: Any) -> str:
+    """Return a value in Hydra's syntax. It gets quotes only if it needs them."""
+    from hydra.core.override_parser.types import Override, Quote, QuotedString  # noqa: PLC0415 - as above
+
+    if isinstance(value, dict):
+        return "{" + ",".join(f"{name}:{_format_parsed(child)}" for name, child in value.items()) + "}"
+    if isinstance(value, list):
+        return f"[{','.join(map(_format_parsed, value))}]"
+    if isinstance(value, str):
+        is_plain = re.fullmatch(rf"(?:{_INTERPOLATION}|[\w/:@.+%?-])+", value, re.ASCII)
+        return value if is_plain else QuotedString(value, Quote.single).with_quotes()
+    return Override._get_value_element_as_str(value)

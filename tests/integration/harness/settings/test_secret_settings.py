@@ -1,0 +1,105 @@
+"""No file and no output of a command holds a secret that was typed or written in a YAML file."""
+
+import gzip
+import json
+import os
+from pathlib import Path
+
+import pytest
+from commands import command
+
+import twinclock
+from harness.records.record import Record
+
+MODULE = """
+import torch
+
+def data(token, address):
+    assert token.startswith("made-up-") and address == "https://me:made-up-written@host.invalid/rows"
+    inputs = torch.randn(64, 4, generator=torch.Generator().manual_seed(0))
+    return torch.utils.data.TensorDataset(inputs, inputs.argmax(1))
+
+def net(api_key):
+    assert api_key == "made-up-key"
+    return torch.nn.Linear(4, 4)
+"""
+OPTION = """
+defaults: [custom, _self_]
+model: {_target_: guarded.net, api_key: made-up-key}
+dataset: {_target_: guarded.data, address: "https://me:made-up-written@host.invalid/rows"}
+loss: {_target_: torch.nn.CrossEntropyLoss}
+"""
+TOKEN = "+problem.dataset.token=made-up-typed"
+SMALL = ["problem=mine", "algorithm=all_reduce", "algorithm.learning_rate=0.1", "algorithm.batch_size=8"]
+SMALL += ["hardware=sim_ethernet", "hardware/compute=fixed", "hardware.num_workers=2", "budget.observations=2"]
+RUN = ["--config-dir", "study", *SMALL, "budget.epochs=2"]
+SAVING = ["checkpoint.every_epochs=1", "checkpoint.keep=1", "tracking=files", "baseline=none"]
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    (tmp_path / "study/problem").mkdir(parents=True)
+    (tmp_path / "study/guarded.py").write_text(MODULE)
+    (tmp_path / "study/problem/mine.yaml").write_text(OPTION)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("harness.environment.hidden._variables", {})
+    monkeypatch.setattr("harness.records.secret_values._values", {})
+    monkeypatch.syspath_prepend(tmp_path)  # `sys.path` is restored afterwards
+
+
+def run(*arguments, status=0):
+    done = command(*arguments, cwd=Path.cwd())
+    assert done.returncode == status, done.stderr
+    assert "made-up" not in done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def list_leaks():
+    leaks = []
+    for path in filter(Path.is_file, Path("runs").rglob("*")):
+        content = gzip.decompress(path.read_bytes()) if path.suffix == ".gz" else path.read_bytes()
+        if b"made-up" in content or "made-up" in str(path):
+            leaks.append(path)
+    return leaks
+
+
+def test_a_run_and_its_baseline_record_no_secret():
+    run(*RUN, TOKEN, "tracking=wandb", "baseline=auto")
+    assert [*Path("runs").glob("baselines/*/manifest.json")] and [*Path("runs").rglob("*.wandb")]
+    assert list_leaks() == []
+
+
+@pytest.mark.slow
+def test_a_resume_asks_for_a_typed_secret_and_the_model_needs_none_of_the_data():
+    run(*RUN, *SAVING, TOKEN, "hydra.run.dir=runs/run")
+    assert "add +problem.dataset.token=SECRET" in run("resume=runs/run", "budget.epochs=3", status=1)
+    assert "another value" in run("resume=runs/run", "budget.epochs=3", "+problem.dataset.token=made-up-new")
+    assert list_leaks() == []
+    before = dict(os.environ)
+    assert twinclock.load("runs/run", "study").model.in_features == 4 and os.environ == before
+
+
+@pytest.mark.slow
+def test_a_sweep_records_no_secret_and_is_extended_with_it():
+    run("-m", *RUN, *SAVING, TOKEN, "seed=0,1")
+    assert "add +problem.dataset.token=SECRET" in run("-m", "resume=last", status=1)
+    run("-m", "resume=last", "+problem.dataset.token=made-up-new")
+    run("-m", "resume=last", *RUN, *SAVING, TOKEN, "seed=0,1,2")
+    assert list_leaks() == [] and len(twinclock.compare("runs").to_dataframe()) == 1
+    assert len([*Path("runs").glob("sweeps/*/*/summary.json")]) == 3
+
+
+@pytest.mark.slow
+def test_a_stored_run_with_plain_secrets_resumes_and_keeps_its_row():
+    run(*RUN, *SAVING, TOKEN, "hydra.run.dir=runs/stored")
+    file = Path("runs/stored/manifest.json")
+    manifest = json.loads(file.read_text())
+    hidden_config = Record(file.parent).manifest()["config"]
+    problem = manifest["config"]["problem"]
+    problem["model"]["api_key"] = "made-up-key"
+    problem["dataset"] |= {"token": "made-up-typed", "address": "https://me:made-up-written@host.invalid/rows"}
+    manifest["arguments"] = [TOKEN if "token=" in word else word for word in manifest["arguments"]]
+    manifest["versions"]["twinclock"] = "0.22.0"
+    file.write_text(json.dumps(manifest))
+    assert Record(file.parent).manifest()["config"] == hidden_config
+    assert "another value" not in run("resume=runs/stored", "budget.epochs=3")
