@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import sys
+from collections.abc import Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -12,6 +13,7 @@ from harness.api.comparison import Comparison, compare
 from harness.api.notebook import print_once
 from harness.errors import UserError
 from harness.records.record import Record
+from harness.records.trust import require_built_in
 from harness.terminal.calls import advise_python_caller
 from harness.terminal.console import Terminal
 from harness.terminal.summary import show
@@ -22,11 +24,12 @@ if TYPE_CHECKING:
     from torch import nn
 
 
-def load(folder: str | Path, config_dir: str | Path | None = None) -> Result:
+def load(folder: str | Path, config_dir: str | Path | None = None, trust: bool = False) -> Result:
     """Return the run in a folder, even if it is still running.
 
     Args:
-        config_dir: the folder with the modules of your own problem, which `model` needs.
+        config_dir: the folder with the modules of your own problem, which `model` needs. It implies `trust`.
+        trust: whether `model` may run the code and load the pickles that the folder names. A built-in problem has none.
 
     Raises:
         UserError: if the folder does not hold a run.
@@ -35,7 +38,7 @@ def load(folder: str | Path, config_dir: str | Path | None = None) -> Result:
     if not (path / "manifest.json").is_file():
         several = "; twinclock.compare takes a folder of several runs" if path.is_dir() else ""
         raise UserError(f"{folder} has no manifest.json: name the folder that a run printed after `files`{several}")
-    return Result(path, config_dir)
+    return Result(path, config_dir, trust=trust)
 
 
 class Result:
@@ -48,13 +51,22 @@ class Result:
         config: all settings.
     """
 
-    def __init__(self, folder: Path, config_dir: str | Path | None = None, keeps_alive: object = None) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        config_dir: str | Path | None = None,
+        keeps_alive: object = None,
+        trust: bool = False,
+        arguments: Sequence[str] = (),
+    ) -> None:
         record = Record(folder)
         self.folder = folder
         self.summary = record.summary()
         self.history = record.rows()
         self.config: dict[str, Any] = record.manifest().get("config", {})
         self._config_dir = config_dir and str(Path(config_dir).absolute())
+        self._is_trusted = trust or bool(config_dir)
+        self._arguments = arguments  # the caller's own command line, which has the secrets that the record lacks
         self._kept_alive = keeps_alive  # an object whose temporary folder is deleted once nothing refers to it
 
     @cached_property
@@ -62,16 +74,20 @@ class Result:
         """The trained model, on the CPU and in eval mode. Building it runs the code that the run's settings name.
 
         A run that has not finished gives the model of its last finite checkpoint. You get a warning if the training
-        set differs in this process. That check is made only if the set is an object, or loaded in under two seconds.
+        set differs in this process. That check is made only if your code has made the set in under two seconds.
 
         Raises:
-            UserError: if the run has left no weights, or its problem cannot be built here.
+            UserError: if the run has left no weights, or its problem is not trusted or cannot be built here.
         """
-        from harness.api.trained import trained_model  # noqa: PLC0415 - imports torch
+        if not self._is_trusted:
+            require_built_in(self.config, self.folder, "pass trust=True or config_dir to twinclock.load")
+        from harness.api.trained import recall_secrets, trained_model  # noqa: PLC0415 - imports torch
 
         if self._config_dir and self._config_dir not in sys.path:
             sys.path.append(self._config_dir)
-        return trained_model(self.folder, self.config, Record(self.folder).manifest())
+        manifest = Record(self.folder).manifest()
+        recall_secrets(manifest, self._arguments, self._config_dir)
+        return trained_model(self.folder, self.config, manifest)
 
     @property
     def figures(self) -> dict[str, go.Figure]:

@@ -82,7 +82,8 @@ def run(
     """
     objects = Objects(model, dataset, loss, test_dataset, collate_fn, test_collate_fn, metrics)._asdict()
     arguments, temporary = make_arguments("twinclock.run", settings, objects, config_dir, algorithm)
-    result = Result(Path(in_own_process("run", arguments, quiet)["folder"]), config_dir, temporary)
+    folder = Path(in_own_process("run", arguments, quiet)["folder"])
+    result = Result(folder, config_dir, temporary, trust=True, arguments=arguments)
     if not quiet:
         note_printed(result)
     return result

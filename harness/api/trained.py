@@ -1,7 +1,9 @@
 """Builds a run's model again, with its trained weights."""
 
+import os
 import warnings
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -10,15 +12,33 @@ import torch
 from omegaconf import OmegaConf
 from torch import nn
 
+from harness.api import objects
 from harness.api.pickling import protect_classes
 from harness.core.checkpoints.export import checkpoint_at, export, is_of_format_1
 from harness.errors import UserError
 from harness.problems.sample_sketch import warn_about_callers_samples
+from harness.records.class_defaults import TAGGED
+from harness.records.secret_values import export_secrets, find_secret, hide_arguments, list_variables
 from harness.runner.checkpoint_weights import load_format_1
 from harness.settings.build import build
-from harness.settings.from_environment import read_again
+from harness.settings.from_environment import Key, dotted, mapped, read_again
 from harness.state.random_streams import forked_generators
 from harness.state.weights import FILE, file_in, load_weights_
+
+_OF_DATA = ("dataset", "test_dataset", "collate_fn", "test_collate_fn")
+
+
+def recall_secrets(manifest: Mapping[str, Any], arguments: Sequence[str], config_dir: str | None) -> None:
+    """Find the secrets of a run's problem in the caller's own command line, or else in the caller's YAML files."""
+    if not _lacks_secret(manifest.get("config", {}).get("problem")) or not (arguments or config_dir):
+        return
+    from harness.settings.composing import quoted  # noqa: PLC0415 - few models need Hydra's composition
+    from harness.settings.outside_hydra import composed_as_typed  # noqa: PLC0415
+
+    option = manifest["tags"][TAGGED.index("problem")]
+    with _restore_variables():  # composing hides the secrets, and this process then remembers them
+        hide_arguments(map(quoted, arguments))
+        composed_as_typed(list(map(quoted, arguments)) or [f"--config-dir={config_dir}", f"problem={option}"])
 
 
 def trained_model(folder: Path, config: Mapping[str, Any], manifest: Mapping[str, Any] | None = None) -> nn.Module:
@@ -35,9 +55,9 @@ def trained_model(folder: Path, config: Mapping[str, Any], manifest: Mapping[str
         raise UserError(f"{folder} has no {FILE} and no checkpoint: {reason}")
     # Checkpoints of the old format 1 are loaded while the model is built. All other weights are loaded afterwards.
     with forked_generators(), protect_classes():
-        problem_settings = read_again(config, "problem")  # with hidden values taken from the current environment
+        problem_settings = _read_problem(config)
         problem = build(OmegaConf.create(problem_settings), "problem")
-        warning = warn_about_callers_samples(problem, manifest or {})
+        warning = warn_about_callers_samples(problem, manifest or {}) if _can_make_samples(config) else ""
         if checkpoint is not None and is_of_format_1(checkpoint):
             model = load_format_1(problem, checkpoint)
         else:
@@ -53,3 +73,41 @@ def trained_model(folder: Path, config: Mapping[str, Any], manifest: Mapping[str
     problem.prepare_for_use_(model)
     model.eval()
     return model
+
+
+def _read_problem(config: Mapping[str, Any]) -> Any:
+    """Return the settings of a run's problem, with the values that its record hides."""
+
+    def check_secret(key: Key, value: Any) -> Any:
+        if not _lacks_secret(value):
+            return value
+        if key[1] in (*_OF_DATA, "metrics"):  # the model does not need it
+            return None
+        variables = " and ".join(list_variables(value))
+        raise UserError(f"no record holds the secret of {dotted(key)}: put it into the environment as {variables}")
+
+    problem = mapped(config["problem"], check_secret, ("problem",))
+    with _restore_variables():
+        export_secrets(str(config))
+        return read_again({**config, "problem": problem}, "problem")
+
+
+def _can_make_samples(config: Mapping[str, Any]) -> bool:
+    """Return whether this process can make a run's samples without a pickle, and has the secrets for that."""
+    data_settings = str([config["problem"].get(name) for name in _OF_DATA])
+    return objects.__name__ not in data_settings and not _lacks_secret(data_settings)
+
+
+def _lacks_secret(settings: Any) -> bool:
+    return None in map(find_secret, list_variables(str(settings)))
+
+
+@contextmanager
+def _restore_variables() -> Iterator[None]:
+    """Remove the variables of the secrets that this block has put into the caller's environment."""
+    before = set(os.environ)
+    try:
+        yield
+    finally:
+        for variable in filter(list_variables, os.environ.keys() - before):
+            del os.environ[variable]

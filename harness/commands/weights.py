@@ -45,7 +45,7 @@ def written(source: Path, file: Path, config_dir: str | None = None) -> tuple[Pa
         return checkpoint, file
     if config_dir:
         sys.path.append(config_dir)
-    export_format_1(checkpoint, file)
+    export_format_1(checkpoint, file, is_trusted=bool(config_dir))
     return checkpoint, file
 
 

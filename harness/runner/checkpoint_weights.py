@@ -17,6 +17,7 @@ from harness.data_files.stamps import stamp
 from harness.problems.base import Problem
 from harness.records.canonical import digest
 from harness.records.record import Record
+from harness.records.trust import require_built_in
 from harness.settings.build import build
 from harness.settings.from_environment import read_again
 from harness.state.tensor_files import FILE, write
@@ -47,8 +48,10 @@ def copy_weights(path: Path, problem: Problem, runs_dir: Path) -> Path | None:
     return file
 
 
-def export_format_1(checkpoint: Path, file: Path, problem: Problem | None = None) -> None:
+def export_format_1(checkpoint: Path, file: Path, problem: Problem | None = None, is_trusted: bool = False) -> None:
     """Export the model of a checkpoint of the old format 1. Without `problem`, the problem of its run is built."""
+    if problem is None and not is_trusted:
+        require_built_in(_read_config(checkpoint), checkpoint, "name the folder of its modules with --config-dir")
     problem = problem or build(OmegaConf.create(read_again(_read_config(checkpoint), "problem")), "problem")
     state = load_format_1(problem, checkpoint).state_dict()
     with writable(file):
