@@ -103,7 +103,7 @@ def require_secrets(arguments: Sequence[str]) -> None:
     if missing:
         keys = " and ".join(map(read_setting_key, missing))
         typed = shlex.join(mask_secrets(override).replace("\\", "") for override in missing)
-        raise UserError(f"no record holds the secret of {keys}: add {typed}, with its value in place of SECRET")
+        raise UserError(f"no record holds the secret of {keys}: type {typed}, with its value in place of SECRET")
 
 
 def _mask(override: str) -> str:

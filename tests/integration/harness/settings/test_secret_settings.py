@@ -72,7 +72,7 @@ def test_a_run_and_its_baseline_record_no_secret():
 @pytest.mark.slow
 def test_a_resume_asks_for_a_typed_secret_and_the_model_needs_none_of_the_data():
     run(*RUN, *SAVING, TOKEN, "hydra.run.dir=runs/run")
-    assert "add +problem.dataset.token=SECRET" in run("resume=runs/run", "budget.epochs=3", status=1)
+    assert "type +problem.dataset.token=SECRET" in run("resume=runs/run", "budget.epochs=3", status=1)
     assert "another value" in run("resume=runs/run", "budget.epochs=3", "+problem.dataset.token=made-up-new")
     assert list_leaks() == []
     before = dict(os.environ)
@@ -82,7 +82,7 @@ def test_a_resume_asks_for_a_typed_secret_and_the_model_needs_none_of_the_data()
 @pytest.mark.slow
 def test_a_sweep_records_no_secret_and_is_extended_with_it():
     run("-m", *RUN, *SAVING, TOKEN, "seed=0,1")
-    assert "add +problem.dataset.token=SECRET" in run("-m", "resume=last", status=1)
+    assert "type +problem.dataset.token=SECRET" in run("-m", "resume=last", status=1)
     run("-m", "resume=last", "+problem.dataset.token=made-up-new")
     run("-m", "resume=last", *RUN, *SAVING, TOKEN, "seed=0,1,2")
     assert list_leaks() == [] and len(twinclock.compare("runs").to_dataframe()) == 1

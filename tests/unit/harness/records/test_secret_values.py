@@ -66,7 +66,7 @@ def test_each_value_of_a_sweep_and_the_flags_of_a_script_are_hidden():
 def test_a_saved_command_asks_for_its_secret_and_takes_a_new_value():
     saved = hide_arguments(["seed=0,1", "+a.token=dummy4711"])
     secret_values._values.clear()
-    with pytest.raises(UserError, match=r"secret of a.token: add \+a.token=SECRET"):
+    with pytest.raises(UserError, match=r"secret of a.token: type \+a.token=SECRET"):
         require_secrets(saved)
     assert take_secrets(saved, ["-m", "a.token=dummy0815"]) == ["-m"]
     require_secrets(saved)
