@@ -44,14 +44,16 @@ def hide_secrets_(node: Any, key: str = "") -> None:
     elif isinstance(content, list):
         for child in content:
             hide_secrets_(child, key)
-    elif (hidden := _hide_leaf(key, node._value())) != node._value():
-        export_secrets(hidden)
-        node._val = hidden  # a part of Hydra's section is read-only
+    elif isinstance(node._value(), str | int):
+        hidden = _hide_leaf(key, node._value())
+        if hidden != node._value():
+            export_secrets(hidden)
+            node._val = hidden  # a part of Hydra's section is read-only
 
 
-def _hide_leaf(key: str, value: Any) -> Any:
+def _hide_leaf(key: str, value: str | int) -> Any:
     if not isinstance(value, str) or not key.startswith(".hydra."):
-        return hide_value(key, value) if isinstance(value, str | int) else value
+        return hide_value(key, value)
     if key.startswith(".hydra.overrides."):
         return hide_arguments([value])[0]
     if key.startswith(".hydra.sweeper.params."):  # the value is that of an override, and may list several choices
