@@ -1,7 +1,7 @@
 """State that modules keep outside of parameters and buffers, such as a counter of forward passes."""
 
 import weakref
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 import torch
@@ -56,13 +56,23 @@ class ModuleAttributes:
     def __init__(self, model: nn.Module, roles: AttributeRoles | None = None, is_split: bool = False) -> None:
         # The references are weak, since a pipeline stage frees the modules of other stages.
         self._modules = weakref.WeakValueDictionary(dict(model.named_modules()))
+        self._trained: list[nn.Module] = []  # keeps this rank's own modules alive
         self._is_evaluated = roles is not None
         self._roles = roles or AttributeRoles()
         self._unevaluated = {*self._roles.of_batch, *(self._roles.caches if is_split else ())}
         self._initial = self._read_versions()
 
-    def begin_training(self) -> None:
-        """Take the changes so far for the algorithm's set-up, such as a rank's own number of heads, and ignore them."""
+    def begin_training(self, elsewhere: Collection[str] = ()) -> None:
+        """Take the changes so far for the algorithm's set-up, such as a rank's own number of heads, and ignore them.
+
+        Args:
+            elsewhere: the paths of the modules that only other stages of a pipeline run.
+        """
+        if self._is_evaluated:  # the last snapshot may be taken after the algorithm has returned
+            foreign = {id(self._modules[path]) for path in elsewhere if path in self._modules}
+            self._trained = [
+                module for module in self._modules.values() if foreign.isdisjoint(map(id, module.modules()))
+            ]
         versions = self._read_versions()
         for attribute in self._roles.changed:  # the set-up may have taken a forward pass
             versions[attribute] = self._initial.get(attribute)

@@ -83,7 +83,7 @@ class BuiltModels:
         if self._attributes and not self._has_begun:
             with self._off_the_clock():
                 for attributes in self._attributes:
-                    attributes.begin_training()
+                    attributes.begin_training(self.elsewhere)
         self._has_begun = True
 
     def changed(self) -> dict[int, Buffers]:

@@ -93,6 +93,13 @@ def test_the_evaluated_and_the_saved_model_have_the_trained_attributes(settings:
     assert torch.equal(loaded.eval()(FEATURES), model(FEATURES))
 
 
+def test_a_snapshot_after_the_algorithm_has_returned_has_the_attributes(tmp_path: Path) -> None:
+    assert outcome_of(prepare("algorithm=ensemble", "algorithm.members=2"), tmp_path).failure is None
+    for name in ("model.safetensors", "model-1.safetensors"):
+        load_weights_(model := Annealed().double(), tmp_path / name)
+        assert model.ramp.steps == STEPS
+
+
 def test_a_restart_and_the_weights_of_a_checkpoint_keep_helpers_and_generators(tmp_path: Path) -> None:
     saving = "checkpoint.every_epochs=1", "checkpoint.keep=1", "hardware/compute=fixed"
     whole = outcome_of(prepare(*saving), tmp_path / "whole").summary
