@@ -68,6 +68,11 @@ class Encoder:
         """Return the tree of a value as JSON."""
         return json.dumps(self._convert(value, ()), separators=(",", ":")).encode()
 
+    def encode(self, value: Any) -> torch.Tensor:
+        """Return the result of `dump` as a uint8 tensor."""
+        with _disable_current_modes():
+            return torch.frombuffer(bytearray(self.dump(value)), dtype=torch.uint8).clone()
+
     def _convert(self, value: Any, path: Path) -> Any:
         if type(value) in _SCALARS:
             return value
@@ -172,11 +177,9 @@ def read_attribute(module: nn.Module, name: str) -> Any:
 
 def encode_attribute(module: nn.Module, name: str, encoder: Encoder) -> torch.Tensor:
     """Return an attribute as a uint8 tensor. If the module lacks it, loading the tensor deletes it."""
-    with _disable_current_modes():
-        text = encoder.dump(read_attribute(module, name))
-        if name == EXTRA_STATE and (encoder.kept or encoder.filled):  # `set_extra_state` would get only a part
-            text = encoder.dump(_ABSENT)
-        return torch.frombuffer(bytearray(text), dtype=torch.uint8).clone()
+    encoded = encoder.encode(read_attribute(module, name))
+    is_partial = name == EXTRA_STATE and (encoder.kept or encoder.filled)  # `set_extra_state` needs all of its state
+    return encoder.encode(_ABSENT) if is_partial else encoded
 
 
 def encode_attributes(model: nn.Module, names: Collection[str]) -> dict[str, torch.Tensor]:
@@ -197,17 +200,23 @@ def load_attribute_(module: nn.Module, name: str, encoded: torch.Tensor, device:
     Args:
         device: the device for the tensors that were not on the CPU.
     """
+    if name == EXTRA_STATE:
+        states: dict[str, Any] = {}
+        load_entry_(states, name, encoded, device)
+        if states:
+            module.set_extra_state(states[name])
+    elif _is_plain_attribute(module, name):
+        load_entry_(vars(module), name, encoded, device)
+
+
+def load_entry_(table: dict[str, Any], name: str, encoded: torch.Tensor, device: torch.device) -> None:
+    """Do what `load_attribute_` does, given the dict that holds an object's attributes."""
     with _disable_current_modes(), torch.no_grad():
-        tree = json.loads(encoded.cpu().clone().numpy().tobytes())
-        if name == EXTRA_STATE:
-            if (state := _decode(tree, _ABSENT, device)) is not _ABSENT:
-                module.set_extra_state(state)
-        elif _is_plain_attribute(module, name):
-            value = _decode(tree, vars(module).get(name, _ABSENT), device)
-            if value is _ABSENT:
-                vars(module).pop(name, None)
-            else:
-                vars(module)[name] = value
+        value = _decode(json.loads(encoded.cpu().clone().numpy().tobytes()), table.get(name, _ABSENT), device)
+    if value is _ABSENT:
+        table.pop(name, None)
+    else:
+        table[name] = value
 
 
 def _is_plain_attribute(module: nn.Module, name: str) -> bool:

@@ -9,6 +9,7 @@ import torch
 from torch import nn
 
 from harness.environment.torch_private import tree_map_only
+from harness.state.attribute_values import Encoder, Path, list_registered, load_entry_
 from harness.state.fingerprints import take_fingerprint
 from harness.state.kept_attributes import locate_attributes, refill_
 from harness.state.loss_state import LOSS_PATH
@@ -20,8 +21,9 @@ WHOLE = "state_dict()"  # stands in place of an attribute's name for a part that
 class PartStates:
     """Saves the attributes of one rank's parts that training has changed, or a part's own `state_dict`.
 
-    Tensors and plain values are saved. So are generators and objects with a `state_dict`, if a new part has them
-    already. A part whose settings a resume has changed starts anew, since its state may be a table of the old ones.
+    Tensors and plain values are saved. So are objects with a `state_dict`, if a new part has them already, and all that
+    `attribute_values.py` can encode. A part whose settings a resume has changed starts anew, since its state may be a
+    table of the old ones.
 
     Args:
         parts: the rank's copies of users' parts before it trains, by setting. The loss and each of its submodules
@@ -36,23 +38,30 @@ class PartStates:
         self._settings = {path: "" if _is_loss(path) else _hash_settings(part) for path, part in parts.items()}
         self._initial = {}  # each attribute's fingerprint before training, by the part's path and the attribute's name
         self._objects = set()  # the attributes that begin as a generator or as an object with a `state_dict`
+        self._outlines = {}  # each attribute's `_outline` before training
         for path, name, value in self._list_attributes():
             self._initial[path, name] = self._take_fingerprint(name, value)
+            self._outlines[path, name] = {} if name == WHOLE else self._outline(value)
             if _needs_object(value):
                 self._objects.add((path, name))
 
     def list_changed(self) -> dict[str, bool]:
         """Return for each attribute that has changed, such as "algorithm.combining.last", whether it can be saved."""
-        return {f"{path}.{name}": self._can_save(path, name, value) for path, name, value in self._list_changed()}
+        changed = {}
+        for path, name, value in self._list_changed():
+            changed[f"{path}.{name}"] = self._can_save(path, name, value) or self._can_encode(path, name, value)
+        return changed
 
     def state_dict(self) -> dict[str, Any]:
         """Return a hash of each part's class and settings, and its saved attributes."""
         state: dict[str, Any] = {}
         for path, settings in self._settings.items():
-            state[path] = {"settings": settings, "attributes": {}}
+            state[path] = {"settings": settings, "attributes": {}, "encoded": {}}
         for path, name, value in self._list_changed():
             if self._can_save(path, name, value):
                 state[path]["attributes"][name] = state_of(value)
+            elif self._can_encode(path, name, value):
+                state[path]["encoded"][name] = Encoder(self._list_elsewhere()).encode(value)
         return state
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
@@ -70,6 +79,8 @@ class PartStates:
                     _restore_attribute_(part, name, moved)
                 else:
                     object.__setattr__(part, name, saved)  # the dataclass may be frozen
+            for name, encoded in state[path].get("encoded", {}).items():
+                load_entry_(vars(part), name, encoded, self._device or torch.device("cpu"))
 
     def explain_loss(self, state: Mapping[str, Any], changed: Mapping[str, bool] | None, is_moved: bool) -> str:
         """Return a warning about the state that a resume cannot restore as it was; "" if there is none.
@@ -114,6 +125,28 @@ class PartStates:
         """Return whether a resume could restore an attribute. It can fill a new part's generator, but not make one."""
         began_as_object = (path, name) in self._objects
         return _needs_object(value) == began_as_object and is_plain(state_of(value))
+
+    def _can_encode(self, path: str, name: str, value: Any) -> bool:
+        """Return whether all changes of an attribute can be encoded, and then loaded into a new part."""
+        if name not in getattr(self._parts[path], "__dict__", {}):
+            return False
+        return self._outline(value).items() <= self._outlines.get((path, name), {}).items()
+
+    def _outline(self, value: Any) -> dict[Path, tuple[type, int]]:
+        """Return the classes of the objects in a value that loading cannot make, and fingerprints of the kept ones."""
+        if is_plain(value):
+            return {}
+        encoder = Encoder(self._list_elsewhere(), has_values=False)
+        encoder.dump(value)
+        outline = {place: (type(item), 0) for place, item in encoder.filled.items()}
+        for place, item in encoder.kept.items():
+            outline[place] = type(item), take_fingerprint(item, self._losses)
+        return outline
+
+    def _list_elsewhere(self) -> set[int]:
+        """Return the ids of the parts, and of the tensors that they have registered. These are saved by themselves."""
+        modules = [part for part in self._parts.values() if isinstance(part, nn.Module)]
+        return list_registered(modules) | set(map(id, self._parts.values()))
 
 
 def convert_loss_state(saved: Mapping[str, Any]) -> dict[str, Any]:

@@ -133,11 +133,12 @@ def test_each_attribute_is_saved_or_named_as_lost() -> None:
     trained = Nested()
     states = PartStates(list_owners(trained, LOSS_PATH))
     call_loss(trained)
+    trained.steps = iter(range(3))
     resumed = Nested()
     PartStates(list_owners(resumed, LOSS_PATH)).load_state_dict(states.state_dict())
-    assert resumed.list_counts() == [1, 1, 1, 1, 1, 0, 0, 0]
+    assert resumed.list_counts() == [1] * 8
     warning = states.explain_loss(states.state_dict(), states.list_changed(), is_moved=False)
-    assert "could not hold problem.loss.ramp, problem.loss.recent, problem.loss.array, so" in warning
+    assert "could not hold problem.loss.steps, so" in warning
 
 
 def test_the_state_that_release_0_13_has_saved_is_restored() -> None:

@@ -2,6 +2,7 @@
 
 import json
 import threading
+from array import array
 from collections import defaultdict
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -76,7 +77,7 @@ class Counting(Schedule):
 
 class InArray(Centred):
     def combine(self, updates, weights):
-        self.norms = np.append(getattr(self, "norms", []), updates.norm().item())
+        self.norms = array("d", [*getattr(self, "norms", []), updates.norm().item()])
         return super().combine(updates, weights)
 
 
@@ -257,7 +258,12 @@ def test_only_what_training_changes_is_saved_and_only_in_its_own_type():
     rule.sums[0] += 1
     rule.generator = torch.Generator()
     rule.last = torch.ones(2)
-    assert states.list_changed() == {"rule.sums": False, "rule.generator": False, "rule.last": True}
+    rule.counts = defaultdict(int)  # a new part has none to fill
+    assert states.list_changed() == {"rule.sums": True, "rule.generator": True, "rule.last": True, "rule.counts": False}
+    resumed = Centred()
+    resumed.sums = defaultdict(lambda: 0.0)
+    PartStates({"rule": resumed}).load_state_dict(states.state_dict())
+    assert (resumed.sums[0], resumed.sums[1]) == (1, 0) and isinstance(resumed.generator, torch.Generator)
 
 
 def test_a_part_with_a_state_dict_saves_itself():
