@@ -38,11 +38,11 @@ loader:  # how real workers read their batches, in the words of torch's DataLoad
   pin_memory: true  # copy batches to a GPU from pinned memory, without waiting
   seed_by: position  # what seeds random augmentation. position: where the samples are in the run; rank: the rank's stream, which dropout shares
 weights:
-  save: true  # write the final model to model.safetensors in the run's folder
+  save: true  # write the final model to model.safetensors in the run's folder; a stopped run writes that of its last evaluation
   load: null  # start from a safetensors file, the model.safetensors in a folder, or a checkpoint or its unfinished run
   large_bytes: null  # a model of this size is built shard by shard (docs/reference/models.md); null for 256 MiB
   check_memory: true  # refuse a run whose models seem not to fit into this host's free memory
-checkpoint:  # twinclock run resume=RUN_FOLDER continues from the last one; SIGTERM saves one first
+checkpoint:  # twinclock run resume=RUN_FOLDER continues from the last one; SIGTERM and Ctrl-C save one first
   every_epochs: null  # epochs between two checkpoints; null to disable
   every_s: null  # seconds of run time between two checkpoints; null to disable
   save_s: 0.0  # extra seconds per checkpoint, in real and simulated runs; assumed: none

@@ -51,7 +51,7 @@ def trained_model(folder: Path, config: Mapping[str, Any], manifest: Mapping[str
     """
     checkpoint = checkpoint_at(folder)
     if checkpoint is None and not file_in(folder).exists():
-        reason = "a run writes that file if it trains one model to the end, with weights.save=true"
+        reason = "a run writes that file if it trains one model with weights.save=true, and does not diverge"
         raise UserError(f"{folder} has no {FILE} and no checkpoint: {reason}")
     # Checkpoints of the old format 1 are loaded while the model is built. All other weights are loaded afterwards.
     with forked_generators(), protect_classes():

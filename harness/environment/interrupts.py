@@ -7,6 +7,8 @@ outermost import ends. A second Ctrl-C does not wait for that. This module impor
 
 import signal
 import sys
+import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType, TracebackType
@@ -15,6 +17,7 @@ from typing import Any
 from harness.environment.child_signals import reset_sigterm_in_forks
 
 PATIENCE_S = 5.0  # an import that goes on for longer after a signal is interrupted all the same
+REPEAT_S = 5.0  # a SIGTERM that comes this soon after another one is taken for a copy of it
 _noted: list[int] = []  # the signals that this process has received
 
 
@@ -52,6 +55,27 @@ def remember_interrupts() -> Iterator[None]:
             raise
     if len(_noted) > num_earlier:
         raise KeyboardInterrupt
+
+
+@contextmanager
+def ignore_repeated_sigterm() -> Iterator[None]:
+    """Run a block whose clean-up a second SIGTERM does not interrupt. Slurm and torchrun may each send one."""
+    if threading.current_thread() is not threading.main_thread() or signal.getsignal(signal.SIGTERM) is not interrupt:
+        yield
+        return
+    deaf_until_s = 0.0
+
+    def interrupt_once(number: int, frame: FrameType | None) -> None:
+        nonlocal deaf_until_s
+        if time.monotonic() >= deaf_until_s:
+            deaf_until_s = time.monotonic() + REPEAT_S
+            interrupt(number, frame)
+
+    signal.signal(signal.SIGTERM, interrupt_once)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, interrupt)
 
 
 def _find_outermost_import(frame: FrameType | None) -> FrameType | None:

@@ -26,7 +26,7 @@ class Outcome:
         interleavings: the timing-dependent decisions, by rank; empty if the run cannot be replayed from them.
         unevaluated: the number of final rows without losses, because the run was stopped during their evaluation.
         weights: writes the final model into a folder; None if the model is not saved, or the workers have saved it.
-        was_told_to_stop: whether SIGTERM came during a run with checkpoints. The run may still have finished.
+        was_told_to_stop: whether a signal has asked for a last checkpoint. The run may still have finished.
         notices: notes that arose during the run on how it differs from what was asked for, for the manifest.
         probes: the additional evaluations that located the target, with the keys of `rows`.
         are_weights_saved: whether the run's folder has the final model already.

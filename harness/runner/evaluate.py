@@ -29,6 +29,7 @@ from harness.runner.evaluation.failures import (
     find_missing_weights,
 )
 from harness.runner.evaluation.final_test import add_final_test_
+from harness.runner.evaluation.last_weights import delete_unfinished_weights, keep_last_weights
 from harness.runner.evaluation.live import Live
 from harness.runner.evaluation.measurements import summarize_measurements
 from harness.runner.evaluation.missed_target import diagnose_run, revise_target_advice
@@ -76,7 +77,14 @@ def evaluate_run(executed: Executed, info: RunInfo) -> Outcome:
     has_weights = is_trained and setup.settings.weights.save and live.last and not program.evaluates_on_workers
     write_weights = partial(write_final_weights, setup, live.last, home) if has_weights else None
     saving_failure = _save_weights(write_weights, home) if write_weights and home else None
-    if execution.may_hold_locks:  # a failed run may have left a lock held, which an evaluation would wait for
+    has_checkpoints = attempts.attempt.folder is not None
+    if execution.failure is not None and home:
+        if program.evaluates_on_workers:
+            delete_unfinished_weights(home)
+        elif live.trains and live.last and not has_checkpoints:
+            saving_failure = _save_last_weights(executed, home)
+    is_aborted = execution.failure is not None and saving_failure is not None  # Ctrl-C has come for the second time
+    if execution.may_hold_locks or is_aborted:  # an evaluation would wait for a lock that a failed run has left held
         live.forgo_evaluations()
     unevaluated, evaluation_failure = live.conclude(execution.observations, label)
     execution.observations = [snapshot for snapshot in execution.observations if not snapshot.is_probe]
@@ -92,7 +100,8 @@ def evaluate_run(executed: Executed, info: RunInfo) -> Outcome:
     failure = failure or _find_failure(setup, execution, live, summary, home)
     if isinstance(failure, Diverged):
         failure = _add_rollback_advice(failure, setup, attempts, live)
-        if is_trained and home:
+        has_earlier_weights = program.evaluates_on_workers and not has_checkpoints
+        if home and (is_trained or has_earlier_weights):
             delete_weights(home)
     summary |= summarize_measurements(setup, info.calibration)
     summary = _finish_summary(summary, setup, info, live.rows, failure) | info.stamp(execution.tags)
@@ -267,3 +276,13 @@ def _save_weights(write_weights: Callable[[Path], None], folder: Path) -> BaseEx
     except Exception as error:
         return error if isinstance(error, TwinclockError) else Unexpected.of(error)
     return KeyboardInterrupt("after the model was saved") if interrupts else None
+
+
+def _save_last_weights(executed: Executed, folder: Path) -> KeyboardInterrupt | None:
+    """Write the last snapshots of a run that has not finished. Return the interrupt that has prevented that, if any."""
+    write_weights = partial(write_final_weights, executed.setup, executed.live.last, folder)
+    try:
+        keep_last_weights(executed.execution, write_weights, folder)
+    except KeyboardInterrupt as interrupt:
+        return interrupt
+    return None

@@ -7,6 +7,7 @@ from omegaconf import DictConfig
 from rich.console import Console
 
 from harness.data_files.phases import show_phases
+from harness.environment.interrupts import ignore_repeated_sigterm
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
@@ -59,7 +60,7 @@ def run_config(
         setup = take_target(setup, progress, folder.resumes)
         setup, info, notes = folder.accept(setup, [*notes, *list_target_notes(setup)])
 
-        with open_recording(setup, info, notes, folder.resumes, screen) as recording:
+        with open_recording(setup, info, notes, folder.resumes, screen) as recording, ignore_repeated_sigterm():
             outcome = _train_and_record(setup, info, progress, recording, train or train_and_evaluate)  # 3 to 6
         return recording.show_summary(outcome, console)
 

@@ -92,7 +92,7 @@ class Program:
         timed_as: a program with fake tensors whose step times, bytes and memory are charged for this one; None to
             charge this program's own.
         evaluates_on_workers: whether the workers evaluate the model together, instead of sending snapshots.
-        weights_folder: the folder into which evaluating workers write the final model; None if the model is not saved.
+        weights_folder: the folder into which evaluating workers write the model; None if it is not saved.
         logs_folder: the run's folder, where evaluating workers keep what metrics pass to `wandb.log`, or None.
         tests_final_model: whether the final model is evaluated once more, on the whole test set.
         knows_initial_metrics: whether an earlier execution has evaluated the initial model.

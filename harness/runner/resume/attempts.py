@@ -1,11 +1,13 @@
 """Executes a program, and restarts it from its last checkpoint after each fault, as torchrun restarts all ranks."""
 
+import os
 import signal
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from types import FrameType
 
 from hardware.base import Execution
 from harness.core.checkpoints.attempt import LOAD_S, SAVE_S, Attempt, Killed, Stopped
@@ -30,7 +32,7 @@ class Attempts:
     Attributes:
         attempt: the latest attempt that has begun.
         spent: the run time so far, divided into productive steps, saving, lost steps, detection and restarts.
-        was_told_to_stop: whether the process has received SIGTERM.
+        was_told_to_stop: whether SIGTERM or Ctrl-C has asked for a last checkpoint.
     """
 
     def __init__(self, setup: Setup, folder: CheckpointFolder | None) -> None:
@@ -54,7 +56,7 @@ class Attempts:
             say: prints a line.
             execute: takes the place of `Hardware.execute`.
         """
-        with self._save_on_sigterm(live):
+        with self._save_on_signal(live):
             while True:
                 self.attempt = restore_counts(self.attempt, program, self._setup.machine.workers_offered)
                 live.begin(self.attempt)
@@ -161,32 +163,44 @@ class Attempts:
         self._fault = next(self._schedule, None)
 
     @contextmanager
-    def _save_on_sigterm(self, live: Live) -> Iterator[None]:
-        """Within this block, SIGTERM requests a last checkpoint. Slurm and torchrun may each send one."""
+    def _save_on_signal(self, live: Live) -> Iterator[None]:
+        """Within this block, SIGTERM and Ctrl-C request a last checkpoint. A Ctrl-C after that ends the run at once.
+
+        A second SIGTERM does not, since Slurm and torchrun may each send one.
+        """
         folder = self._folder
         if folder is None:
             yield
             return
 
-        def stop(*_: object) -> None:
+        def stop(number: int, frame: FrameType | None) -> None:
+            if number == signal.SIGINT and self.was_told_to_stop:
+                live.forgo_evaluations()
+                raise KeyboardInterrupt
             self.was_told_to_stop = True
             try:
                 folder.stop_file.touch()
             except OSError:
                 raise KeyboardInterrupt from None
             live.stop()
+            if number == signal.SIGINT:
+                with suppress(OSError):  # `print` would fail if the signal has interrupted another `print`
+                    os.write(2, b"\nsaving a checkpoint; press Ctrl-C again to end the run at once\n")
 
         try:
             folder.path.mkdir(exist_ok=True)
         except OSError as error:
             raise UserError(unwritable(folder.path, error)) from error
         folder.tidy()
-        is_main = threading.current_thread() is threading.main_thread()
-        previous_handler = signal.signal(signal.SIGTERM, stop) if is_main else None
+        previous_handlers = {}
+        if threading.current_thread() is threading.main_thread():
+            previous_handlers[signal.SIGTERM] = signal.signal(signal.SIGTERM, stop)
+            if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:  # a shell's background jobs ignore Ctrl-C
+                previous_handlers[signal.SIGINT] = signal.signal(signal.SIGINT, stop)
         try:
             yield
         finally:
-            if is_main:
-                signal.signal(signal.SIGTERM, previous_handler or signal.SIG_DFL)
+            for number, handler in previous_handlers.items():
+                signal.signal(number, handler or signal.SIG_DFL)
             with suppress(UserError):
                 folder.tidy()

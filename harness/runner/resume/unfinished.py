@@ -1,5 +1,6 @@
 """Tells the user what a failed or interrupted run has kept, and how to continue it."""
 
+import shlex
 from pathlib import Path
 
 from harness.errors import UserError
@@ -7,6 +8,7 @@ from harness.records.outcome import Outcome
 from harness.runner.resume.earlier_run import explain_resuming
 from harness.runner.setup import Setup
 from harness.settings.folders import shown
+from harness.state.weights import file_in
 from harness.terminal.console import Terminal
 
 LATE = "after the run had ended"  # describes an interrupt that came too late to be the cause of the run's end
@@ -17,9 +19,12 @@ def raise_if_unfinished(outcome: Outcome, setup: Setup, console: Terminal) -> No
     directory = setup.invocation.directory
     results_dir = directory if setup.tracking.writes_files else None
     advice = explain_resuming(setup, directory, outcome.failure) if outcome.status in ("failed", "interrupted") else ""
-    got_only_sigterm = outcome.was_told_to_stop and outcome.failure is None
-    if isinstance(outcome.failure, KeyboardInterrupt) or got_only_sigterm:
-        message = describe_interrupt(outcome, results_dir, has_checkpoint=bool(advice))  # advice needs a checkpoint
+    has_checkpoint = bool(advice)
+    if outcome.failure is not None and not has_checkpoint and results_dir is not None and len(outcome.rows) > 1:
+        advice = _describe_kept_weights(results_dir)
+    has_finished_anyway = outcome.was_told_to_stop and outcome.failure is None
+    if isinstance(outcome.failure, KeyboardInterrupt) or has_finished_anyway:
+        message = describe_interrupt(outcome, results_dir, has_checkpoint)
         raise KeyboardInterrupt(f"{message}\n{advice}".strip())
     if outcome.failure is not None:
         has_progress = len(outcome.rows) > 1  # each row is an evaluation, and the first is that of the initial model
@@ -28,6 +33,14 @@ def raise_if_unfinished(outcome: Outcome, setup: Setup, console: Terminal) -> No
         if advice:
             console.say(advice)
         raise outcome.failure
+
+
+def _describe_kept_weights(directory: Path) -> str:
+    """Return a sentence on the weights that an unfinished run has left; "" if it has left none."""
+    if not file_in(directory).exists():
+        return ""
+    setting = shlex.quote(f"weights.load={shown(directory)}")
+    return f"the weights of the last evaluation point are kept: {setting} starts a new run from them"
 
 
 def _describe_moment(outcome: Outcome, has_checkpoint: bool) -> str:

@@ -1,8 +1,11 @@
 """The observer for workers that evaluate their model together. It reports metrics instead of snapshots.
 
-    all workers   step | barrier | the clock stops: [save the final model] evaluate | step
+    all workers   step | barrier | the clock stops: [save the final model] evaluate [save] | step
 
 Rank 0 reports for all workers. The wait at the barrier counts as run time, since the next step would have waited too.
+
+No other process has the weights. So a run without checkpoints saves them for each row of its history, since it may be
+stopped before the next.
 """
 
 import math
@@ -26,8 +29,10 @@ from harness.core.user_logs.logged import catch_logs
 from harness.core.worker.observing.observer import Observer
 from harness.core.worker.observing.shards import local_values
 from harness.environment.system import return_freed_memory
+from harness.errors import UserError
 from harness.state.buffers import Buffers
 from harness.state.building import changed_buffers
+from harness.state.weights import delete_weights
 
 
 class EvaluatingObserver(Observer):
@@ -80,7 +85,7 @@ class EvaluatingObserver(Observer):
         place = self._place
         if is_last:
             self._has_ended = True
-            self._check_model()
+            self._check_final_model()
         place.settle_model()
         place.barrier(place.num_workers)
         # The stamp is an observation with the time and the counts, but with no parameters. It gets the metrics below.
@@ -113,6 +118,15 @@ class EvaluatingObserver(Observer):
         if self._place.rank == 0:
             self._place.measures[FINAL_TEST] = Conclusion(result)
 
+    def _check_final_model(self) -> None:
+        """Refuse a model that has been trained wrongly, and delete the weights that earlier evaluations have saved."""
+        try:
+            self._check_model()
+        except UserError:
+            if self._program.weights_folder is not None and self._program.attempt.folder is None:
+                delete_weights(Path(self._program.weights_folder))
+            raise
+
     def _share_metrics(self, metrics: Mapping[str, float]) -> None:
         """Give all workers rank 0's values of the metrics that steer the run."""
         names = self._program.steering_metrics
@@ -136,9 +150,9 @@ class EvaluatingObserver(Observer):
         return probe if self._probes.samples[probe] >= float(needed_from) else None
 
     def _evaluate_and_save(self, stamp: Observation, needs_metrics: bool, is_last: bool) -> Observation:
-        """Save the model if it is final. Return `stamp`, which has the time and the counts, with any needed metrics."""
+        """Save the model if that is due. Return `stamp`, which has the time and the counts, with any needed metrics."""
         if is_last:
-            self._save_final_model()  # first, so that a metric that fails loses no weights
+            self._save_model()  # first, so that a metric that fails loses no weights
         if not needs_metrics:
             return stamp
         if self._needs_initial:  # a metric may keep state, so it must see the initial model before any other
@@ -151,9 +165,12 @@ class EvaluatingObserver(Observer):
             with catch_logs(self._program.logs_folder, None if stamp.is_probe else stamp.samples):
                 stamp = replace(stamp, metrics=self._evaluator.metrics(shards, buffers, is_last) | consensus_metrics)
         self._needs_initial = False
+        if not is_last and not stamp.is_probe and self._program.attempt.folder is None:
+            del shards  # they may be a copy
+            self._save_model()  # only now, so that the file is always that of the last row
         return stamp
 
-    def _save_final_model(self) -> None:
+    def _save_model(self) -> None:
         """Write the run's model, if the run saves its weights."""
         if self._program.weights_folder is None:
             return

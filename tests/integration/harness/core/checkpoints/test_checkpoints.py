@@ -235,11 +235,12 @@ def assert_ends_as_without_checkpoints(tmp_path, run, hardware):
     return [[row["train/loss"] for row in Record(each).rows()] for each in (run, whole)]
 
 
-@pytest.mark.slow(except_for=["hardware=cpu"])
+@pytest.mark.slow(except_for=["hardware=cpu-SIGTERM"])
+@pytest.mark.parametrize("name", ["SIGINT", "SIGTERM"])
 @pytest.mark.parametrize("hardware", ["hardware=sim_ethernet", "hardware=cpu"])
-def test_sigterm_saves_first_and_the_run_resumes_in_its_folder(hardware, tmp_path):
+def test_a_signal_saves_first_and_the_run_resumes_in_its_folder(hardware, name, tmp_path):
     run = tmp_path / "run"
-    status, said = signalled(tmp_path, "SIGTERM", hardware, "checkpoint.every_s=1000", f"hydra.run.dir={run}")
+    status, said = signalled(tmp_path, name, hardware, "checkpoint.every_s=1000", f"hydra.run.dir={run}")
     assert status == 130 and "after a last checkpoint" in said and said.endswith(f"{typed('run')} resume={run}\n")
     identity, other = Record(run).summary()["run/id"], command(f"resume={run}", "algorithm.optimizer.momentum=0.5")
     assert other.returncode == 1 and "algorithm.optimizer.momentum was 0.9, is 0.5" in other.stderr

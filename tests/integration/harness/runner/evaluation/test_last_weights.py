@@ -1,0 +1,106 @@
+"""A run that is stopped keeps the weights of its last evaluation, and leaves no process behind."""
+
+import os
+import runpy
+import signal
+import time
+
+import psutil
+import pytest
+import torch
+from commands import ROOT, Python
+from patience import PATIENCE_S
+from safetensors.torch import load_file
+from small_study import CHOICES, write_study
+
+from harness.records.record import Record
+
+CODE = """
+import collections, os, pathlib, time, torch
+criterion = torch.nn.CrossEntropyLoss
+steps = collections.Counter()  # by model; an attribute would be saved with the weights
+class Net(torch.nn.Linear):
+    def __init__(self):
+        super().__init__(4, 4)
+    def forward(self, x):
+        steps[self] += self.training
+        if steps[self] == 40:
+            pathlib.Path("stalled").touch()
+            while "CRASH" not in os.environ:
+                time.sleep(0.01)
+            raise OSError("the device is gone")
+        return super().forward(x)
+def dataset():
+    x = torch.randn(256, 4, generator=torch.Generator().manual_seed(0))
+    return torch.utils.data.TensorDataset(x, x.argmax(1))
+"""
+RUN = "algorithm=all_reduce algorithm.batch_size=8 algorithm.learning_rate=0.1 budget.epochs=4 budget.observations=4"
+RUN += " baseline=none target.loss=null hydra.run.dir=run"
+
+
+def stop_run(folder, settings, numbers, **variables):
+    """Signal all processes of a run that has stalled in its third epoch. Return its status and its last words."""
+    write_study(folder, CODE)
+    arguments = [ROOT / "run.py", *CHOICES, *RUN.split(), *settings.split()]
+    with Python(arguments, cwd=folder, env=os.environ | variables, leads="session") as process:
+        wait_until(lambda: (folder / "stalled").exists() or process.poll() is not None)
+        children = psutil.Process(process.pid).children(recursive=True) if numbers else []
+        for number in numbers:
+            os.killpg(process.pid, number)
+            if "checkpoint" in settings:  # two signals that are pending at once would count as one
+                wait_until(lambda: (folder / "run/checkpoints/stop").exists() or process.poll() is not None)
+        said = process.communicate(timeout=PATIENCE_S)[1]
+    wait_until(lambda: not any(map(is_alive, children)))
+    return process.returncode, said
+
+
+def is_alive(process):
+    try:
+        return process.status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False
+
+
+def wait_until(condition):
+    deadline_s = time.monotonic() + PATIENCE_S
+    while not condition():
+        assert time.monotonic() < deadline_s
+        time.sleep(0.01)
+
+
+def assert_weights_are_those_of_the_last_row(folder):
+    inputs, labels = runpy.run_path(folder / "study/script.py")["dataset"]().tensors
+    model = torch.nn.Linear(4, 4)
+    model.load_state_dict(load_file(folder / "run/model.safetensors"))
+    row = Record(folder / "run").rows()[-1]
+    assert row["progress/epoch"] == 2
+    loss = torch.nn.functional.cross_entropy(model(inputs), labels).item()
+    assert loss == pytest.approx(row["train/loss"], rel=1e-5)  # float32 sums in another order
+
+
+@pytest.mark.slow(except_for=["hardware=sim_ethernet-SIGTERM"], all_cases=True)
+@pytest.mark.parametrize(
+    ("settings", "name"),
+    [
+        ("hardware=sim_ethernet", "SIGTERM"),
+        ("hardware=cpu", "SIGINT"),
+        ("hardware=cpu evaluate_on=workers", "SIGTERM"),
+    ],
+)
+def test_a_stopped_run_keeps_the_weights_of_its_last_evaluation(settings, name, tmp_path):
+    status, said = stop_run(tmp_path, settings, [getattr(signal, name)])
+    assert status == 130 and "weights.load=run" in said, said
+    assert_weights_are_those_of_the_last_row(tmp_path)
+
+
+@pytest.mark.slow
+def test_a_run_whose_worker_crashes_keeps_them_too(tmp_path):
+    assert stop_run(tmp_path, "hardware=sim_ethernet", [], CRASH="1")[0] == 1
+    assert_weights_are_those_of_the_last_row(tmp_path)
+
+
+@pytest.mark.slow(all_cases=True)
+@pytest.mark.parametrize("hardware", ["hardware=sim_ethernet", "hardware=cpu"])
+def test_a_second_ctrl_c_ends_a_run_that_cannot_save_its_checkpoint(hardware, tmp_path):
+    status, said = stop_run(tmp_path, f"{hardware} checkpoint.every_epochs=1", [signal.SIGINT] * 2)
+    assert status == 130 and "Ctrl-C again" in said and "to continue from epoch 2" in said, said
