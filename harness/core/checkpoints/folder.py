@@ -6,6 +6,7 @@
     checkpoints/<number>/counts<r>.json   what a rank has counted for the summary; see `counts.py`
     checkpoints/<number>/...              the model and its optimizer; see `chunks.py`
     checkpoints/stop                      if it exists, the run saves a checkpoint and ends
+    checkpoints-aside-<n>/<number>/       the checkpoints after the one that the nth `checkpoint.resume_from` named
 
 All files of a checkpoint are on disk before `latest.json` names it, and earlier ones are deleted only then. In format 1
 a checkpoint has only the files of the ranks, with all of their state.
@@ -18,6 +19,7 @@ import zipfile
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -164,6 +166,17 @@ class CheckpointFolder:
         elif checkpoint != self.latest():
             self._mark_as_latest(checkpoint)
             self.tidy()
+
+    def set_aside(self, checkpoints: Sequence[Checkpoint]) -> Path:
+        """Move checkpoints into a new folder, from which no run deletes them, and return it. Call `go_back` next."""
+        candidates = (self.run / f"{NAME}-aside-{number}" for number in count(1))
+        aside = next(path for path in candidates if not path.exists())
+        with writable(aside):
+            aside.mkdir()
+            for checkpoint in checkpoints:
+                with suppress(FileNotFoundError):  # a command that was killed here has moved it already
+                    self.of(checkpoint.number).rename(aside / str(checkpoint.number))
+        return aside
 
     def finish(self, keep: int) -> None:
         """Delete a finished run's checkpoints, except the last `keep` and the one from which it can be extended."""

@@ -22,6 +22,7 @@ from harness.runner.input_files import READ_ONCE, name_files
 from harness.runner.resume.rules import Resume, format_changes
 from harness.runner.setup import Setup
 from harness.settings.defaults import RESUMING
+from harness.settings.folders import shown
 
 CHANGED = "changed"  # the tag of a run whose settings changed at a resume
 _SAVED_OBJECT = f"**/objects/*-{'[0-9a-f]' * 16}.pt"  # the pattern of the files that harness/api/objects.py writes
@@ -64,14 +65,10 @@ def prepare_resume(
     notes += describe_changed_files(changed_files, edited_files)
     if manifest["problem_id"] != info.problem_id and not changed_files:
         notes.append("the files of the data or of the initial model were changed or copied since the run began")
-    start_number = start.number if start else 0
-    later_numbers = [str(checkpoint.number) for checkpoint in folder.kept() if checkpoint.number > start_number]
-    if later_numbers:
-        notes.append(f"the checkpoints after it are deleted: {', '.join(later_numbers)}")
     notes += _describe_changes(resume)
 
-    # Delete what the run has saved after that checkpoint.
-    folder.go_back(start)
+    # Remove what the run has saved after that checkpoint.
+    notes += _go_back(resume)
     if edited and start is None:  # the run starts again, and its baselines may have read the earlier content
         (record.directory / KEPT_BASELINES).unlink(missing_ok=True)
     is_retry = resume.status == "diverged" or resume.asked  # `asked` is the checkpoint that `resume_from` names
@@ -81,6 +78,21 @@ def prepare_resume(
     if identity.changes and setup.settings.baseline != "none":
         notes.append("there is no speedup, since a resume has changed the run's settings or files")
     return identity, notes
+
+
+def _go_back(resume: Resume) -> list[str]:
+    """Make the checkpoint from which a run resumes its latest, and return a note on the later ones.
+
+    Unless the user has asked to go back, those are not finite, or follow a last step that the run now takes again.
+    """
+    start_number = resume.start.number if resume.start else 0
+    later = [checkpoint for checkpoint in resume.folder.kept() if checkpoint.number > start_number]
+    fate = "deleted"
+    if later and resume.asked is not None:
+        fate = f"moved to {shown(resume.folder.set_aside(later))}"
+    resume.folder.go_back(resume.start)
+    numbers = ", ".join(str(checkpoint.number) for checkpoint in later)
+    return [f"the checkpoints after it are {fate}: {numbers}"] if later else []
 
 
 def describe_changed_files(files: Sequence[ChangedFile], edited: Sequence[ChangedFile] = ()) -> list[str]:

@@ -137,7 +137,11 @@ def test_a_diverged_run_goes_back_to_a_finite_checkpoint(typed, tmp_path):
     assert "has diverged: add algorithm.learning_rate=0.05" in typed("resume=run", status=1)
     assert f"run: {first.number} (epoch" in typed("resume=run", "checkpoint.resume_from=99", status=1)
     before = load_file(written(CheckpointFolder(run).of(first.number), tmp_path / "first")[1])
-    typed("resume=run", "algorithm.learning_rate=1e-6", f"checkpoint.resume_from={first.number}")
+    latest = load_file(written(CheckpointFolder(run).of(last.number), tmp_path / "last")[1])
+    said = typed("resume=run", "algorithm.learning_rate=1e-6", f"checkpoint.resume_from={first.number}")
+    aside = run / "checkpoints-aside-1"
+    assert aside.name in said and len([*aside.iterdir()]) == 2
+    assert_equal(load_file(written(aside / str(last.number), tmp_path / "aside")[1]), latest, atol=0)
     assert_equal(weights(run), before, atol=16 * 2e-6)  # a step of Adam is about as long as its rate
     assert f"checkpoint {CheckpointFolder(run).latest().number}" in typed("resume=run", "budget.steps=17")
 
