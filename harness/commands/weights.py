@@ -32,10 +32,11 @@ def written(source: Path, file: Path, config_dir: str | None = None) -> tuple[Pa
     from harness.core.checkpoints.export import checkpoint_at, export, is_of_format_1  # noqa: PLC0415 - imports torch
     from harness.runner.checkpoint_weights import export_format_1  # noqa: PLC0415
     from harness.state.tensor_files import FILE  # noqa: PLC0415
+    from harness.state.weights import file_in  # noqa: PLC0415
 
     file = file / FILE if file.is_dir() or file.suffix != ".safetensors" else file
     if (checkpoint := checkpoint_at(source) or checkpoint_at(source / "checkpoints")) is None:
-        weights = source / FILE
+        weights = file_in(source)
         fix = f"its final weights are {weights}" if weights.exists() else "name the folder of a checkpoint"
         raise UserError(f"{source} has no checkpoint: {fix}")
     if file.exists():

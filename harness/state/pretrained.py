@@ -6,6 +6,7 @@ converts both ways. It is an optional library, so it is imported only once one o
 `from_pretrained` builds what `config.json` describes. A user who has replaced layers needs `Result.model` instead.
 """
 
+import json
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from importlib import import_module
@@ -16,7 +17,9 @@ import torch
 from torch import nn
 from torch.nn.utils import parametrize
 
-from harness.state.tensor_files import FILE, has_lazy, separate, write
+from harness.state.tensor_files import FILE, INDEX, has_lazy, separate, shards_of, write
+
+BASE_PREFIX = "base_"  # begins the names of weight files that lack the model's adapters
 
 
 def is_a(module: object, *names: str) -> bool:
@@ -65,6 +68,21 @@ def save_pretrained(base: Any, folder: Path) -> None:
             write(import_module("transformers.modeling_utils").revert_weight_conversion(base, untied), folder / FILE)
     if generation is not None:
         generation.to_json_file(folder / "generation_config.json")
+
+
+def rename_as_base(folder: Path) -> None:
+    """Put `BASE_PREFIX` before the names of the weights that `save_pretrained` has written, and into `config.json`."""
+    name = INDEX if (folder / INDEX).exists() else FILE
+    for path in {folder / name, *shards_of(folder / name)}:
+        path.rename(path.with_name(BASE_PREFIX + path.name))
+    file = folder / (BASE_PREFIX + name)
+    if name == INDEX:
+        index = json.loads(file.read_bytes())
+        index["weight_map"] = {key: BASE_PREFIX + shard for key, shard in index["weight_map"].items()}
+        file.write_text(json.dumps(index, indent=2))
+    config_file = folder / "config.json"
+    config = json.loads(config_file.read_bytes()) | {"transformers_weights": file.name}
+    config_file.write_text(json.dumps(config, indent=2, sort_keys=True) + "\n")
 
 
 def converted(base: Any, saved: Mapping[str, torch.Tensor]) -> dict[str, torch.Tensor]:

@@ -2,9 +2,12 @@
 
 | file | holds |
 |---|---|
-| model.safetensors | the `state_dict`; of a model of transformers, what `save_pretrained` writes, without adapters |
+| model.safetensors | the `state_dict`; of a model of transformers, what `save_pretrained` writes |
 | model.rest.safetensors | what that file lacks, if anything: adapters, buffers that are not persistent, attributes |
 | adapter_model.safetensors | the adapters as peft saves them |
+
+If a model of transformers has adapters, its own weights lack the training. The first two files then begin with `base_`,
+so that nobody takes them for the trained model, and `config.json` tells transformers that name.
 
 If model.safetensors has merged adapters, the folder `adapter` has these three files of the model as it was trained.
 An adapter for prompt learning has a copy of its base model in the folder `adapter_base`.
@@ -25,7 +28,7 @@ from harness.state import adapters
 from harness.state.attribute_values import SUFFIX, encode_attributes, load_attribute_
 from harness.state.attributes import LOADED
 from harness.state.buffers import dtype_for
-from harness.state.pretrained import base_of, converted, save_pretrained
+from harness.state.pretrained import BASE_PREFIX, base_of, converted, rename_as_base, save_pretrained
 from harness.state.random_streams import forked_generators
 from harness.state.tensor_files import FILE, INDEX, is_dense, read, shards_of, write
 
@@ -55,11 +58,14 @@ def save_weights(
     buffers = {_strip_compile_prefix(name): buffer for name, buffer in model.named_buffers() if name in changed}
     rest = {name: buffer for name, buffer in buffers.items() if name not in state}
     rest |= {_strip_compile_prefix(name): value for name, value in encode_attributes(model, changed).items()}
+    file = folder / (BASE_PREFIX + FILE if adapter and base is not None else FILE)
     try:
         if base is None:
-            write(state, folder / FILE)
+            write(state, file)
         else:
             save_pretrained(base, folder)
+            if adapter:
+                rename_as_base(folder)
             left_out = base._keys_to_ignore_on_save or ()
             saved_ids = {id(tensor) for name, tensor in _read_state(base).items() if name not in left_out}
             rest |= {name: tensor for name, tensor in state.items() if id(tensor) not in saved_ids}
@@ -68,10 +74,11 @@ def save_weights(
             if base is not None and adapters.configs_of(model)[adapter].is_prompt_learning:
                 (folder / BASE).mkdir(exist_ok=True)  # transformers cannot load a model next to such an adapter
                 save_pretrained(base, folder / BASE)
+                rename_as_base(folder / BASE)
                 base_home /= BASE
             adapters.save_adapter(model, adapter, base, folder, base_home, is_original and not changed)
         if any(map(is_dense, rest.values())):
-            write(rest, _locate_rest_file(folder / FILE))
+            write(rest, _locate_rest_file(file))
     except SafetensorError as error:
         raise OSError(0, str(error)) from error
 
@@ -87,14 +94,17 @@ def save_merged(model: nn.Module, folder: Path, changed: Collection[str] = (), h
 
 def rename_for_member(folder: Path, member: int) -> None:
     """Rename the weight files in a folder for a further member of an ensemble, as in model-1.safetensors."""
-    for path in (*files_of(folder / FILE), *files_of(folder / UNMERGED / FILE)):
-        if path.suffix == ".safetensors" and path.exists():
-            path.rename(path.with_name(path.name.replace("model", f"model-{member}")))
+    files = [parent / name for parent in (folder, folder / UNMERGED) for name in (FILE, BASE_PREFIX + FILE)]
+    for file in files:
+        for path in files_of(file):
+            if path.suffix == ".safetensors" and path.exists():
+                path.rename(path.with_name(path.name.replace("model", f"model-{member}")))
 
 
 def file_in(folder: Path) -> Path:
     """Return a folder's weights file, or the index of its shards. The unmerged `adapter` folder is preferred."""
-    paths = [parent / name for parent in (folder / UNMERGED, folder) for name in (FILE, INDEX)]
+    names = BASE_PREFIX + FILE, BASE_PREFIX + INDEX, FILE, INDEX
+    paths = [parent / name for parent in (folder / UNMERGED, folder) for name in names]
     return next(filter(Path.exists, paths), folder / FILE)
 
 
@@ -102,8 +112,9 @@ def delete_weights(folder: Path) -> None:
     """Delete the weights in a run's folder."""
     for name in (UNMERGED, BASE):
         shutil.rmtree(folder / name, ignore_errors=True)
-    for path in [*folder.glob("model*.safetensors*"), *folder.glob("adapter_*")]:
-        path.unlink(missing_ok=True)
+    for pattern in ("model*.safetensors*", f"{BASE_PREFIX}model*.safetensors*", "adapter_*"):
+        for path in folder.glob(pattern):
+            path.unlink(missing_ok=True)
 
 
 def files_of(path: Path) -> list[Path]:
@@ -234,12 +245,12 @@ def _strip_compile_prefix(name: str) -> str:
 
 
 def _locate_rest_file(path: Path) -> Path:
-    path = path.with_name(FILE) if path.name == INDEX else path
+    path = path.with_name(path.name.replace(INDEX, FILE))
     return path.with_name(f"{path.stem}.rest{path.suffix}")
 
 
 def _locate_adapter_file(path: Path) -> Path:
-    return path.with_name(adapters.FILE if path.name == INDEX else f"adapter_{path.name}")
+    return path.with_name(f"adapter_{path.name.removeprefix(BASE_PREFIX).replace(INDEX, FILE)}")
 
 
 def _has_adapter(path: Path) -> bool:

@@ -13,6 +13,7 @@ from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.runner.resume.preparation import describe_identity, prepare_resume
 from harness.settings.build import class_path
+from harness.state.weights import file_in
 from harness.terminal.progress import Progress
 
 RANDOM = Architecture(depth=3, norm="BatchNorm1d", dropout=0.2, augmented=True, frozen=1)
@@ -53,8 +54,8 @@ def outcome_of(setup, folder, curves=None, console=None):
 
 
 def weights_of(outcome, folder):
-    """The bytes of a finished run's model.safetensors."""
+    """The bytes of a finished run's weights."""
     assert outcome.failure is None, (outcome.failure, getattr(outcome.failure, "details", ""))
     if not outcome.are_weights_saved:
         outcome.weights(folder)
-    return (folder / "model.safetensors").read_bytes()
+    return file_in(folder).read_bytes()

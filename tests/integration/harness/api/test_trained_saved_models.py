@@ -129,6 +129,7 @@ def test_adapters_are_saved_in_pefts_format(folder, kind, more):
     is_merged = kind != "llama" or more == "problem.pretrained=true"
     adapter = run.folder / "adapter" if is_merged else run.folder
     assert (run.folder / "adapter_config.json").exists() != is_merged
+    assert [*run.folder.rglob("model.safetensors")] == [run.folder / "model.safetensors"] * is_merged
     run.check(AutoPeftModelForCausalLM.from_pretrained(adapter), rel)
     if "pretrained=false" not in more:
         assert json.loads((adapter / "adapter_config.json").read_text())["base_model_name_or_path"].endswith("base")
