@@ -25,6 +25,7 @@ from torch.distributed.optim import ZeroRedundancyOptimizer
 from algorithms.base import Preflight
 from algorithms.parts.optimizers.coupling import takes_whole_model
 from algorithms.parts.replica.data_parallel import DataParallelReplica, ShardedOptimizerState
+from algorithms.parts.replica.forward_writes import share_writes
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.state.parameters import trainable
@@ -40,13 +41,7 @@ class Zero1(ShardedOptimizerState):
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         notes = self.notes_of_optimizer(num_workers)
-        if notes or num_workers == 1:  # the optimizer's state is not sharded
-            return Preflight(notes=notes)
-        if not problem.is_fake:
-            changed = problem.traits.constrained  # the parameters that the forward pass writes to in place
-            effect = "zero1 keeps only the change of the worker that owns it"
-            fix = "if the change depends on the batch, use torch.nn.utils.parametrize"
-            notes = [f"the forward pass changes the parameter {changed[0]}, and {effect}: {fix}"] if changed else []
+        if notes or num_workers == 1 or not problem.is_fake:  # with a note, the optimizer's state is not sharded
             return Preflight(notes=notes)
         slow = "this takes minutes for tens of ranks, and hours for hundreds"
         cause = f"zero1 is simulated rank by rank, {num_workers} of them, as torch assigns whole tensors"
@@ -60,7 +55,8 @@ class Zero1(ShardedOptimizerState):
         replica = _Zero1Replica(self, worker, problem)
         replica.track_model()
         for batch in replica.batches():
-            replica.backward(batch)
+            with share_writes(replica.written):  # the owner's broadcast would undo the writes of the other workers
+                replica.backward(batch)
             gradient, _ = replica.gradient()
             dist.all_reduce(gradient)
             gradient /= replica.count
@@ -69,12 +65,18 @@ class Zero1(ShardedOptimizerState):
 
 
 class _Zero1Replica(DataParallelReplica):
-    """A replica whose steps torch's ZeroRedundancyOptimizer takes."""
+    """A replica whose steps torch's ZeroRedundancyOptimizer takes.
+
+    Attributes:
+        written: the parameters that the forward pass writes to in place, if there are other workers.
+    """
 
     def __init__(self, algorithm: Zero1, worker: Worker, problem: Problem) -> None:
         super().__init__(algorithm, worker, problem)
         parameters = trainable(self._model.module)
         learning_rate = self.base_learning_rate
+        may_differ = worker.num_workers > 1 and worker.sees_values and problem.runs_user_code
+        self.written = [parameters[name] for name in problem.traits.constrained] if may_differ else []
 
         def bind_optimizer(groups: list[dict[str, Any]]) -> SimpleNamespace:
             """Build the optimizer of this worker's tensors. Torch takes this function in place of a class."""

@@ -94,9 +94,9 @@ def has_changed_since(time_s: float) -> bool:
     return False
 
 
-def list_unfinished_files() -> list[str]:
-    """Return the files that the user's code has read, although an earlier run has not finished writing them."""
-    return writes.select_unfinished({entry.removeprefix("file:") for entry in first_stamps()})
+def list_unfinished_files(kind: str) -> list[str]:
+    """Return the files that the user's code has read, and that are `writes.INTERRUPTED` or `SUSPECTED`."""
+    return writes.select_unfinished({entry.removeprefix("file:") for entry in first_stamps()}, kind)
 
 
 def is_written_by_command(path: str) -> bool:

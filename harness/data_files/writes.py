@@ -1,8 +1,9 @@
-"""Remembers the files that a user's code has not finished writing, so that a later run that reads one can warn.
+"""Remembers the files that a user's code has not finished writing, so that no later run trains on one unawares.
 
-A file is unfinished if an error passes through the `with` block that writes it, or through a function that still has it
-open. A killed process can report nothing. So while it loads its data, it keeps a list of the files that it is writing,
-which the next command finds. A file counts as unfinished only until it changes, and is never touched here.
+A file is `INTERRUPTED` if an error passes through the `with` block that writes it, or through a function that still has
+it open. A killed process can report nothing. So while it loads its data, it keeps a list of the files that it is
+writing, which the next command finds. These are only `SUSPECTED`, since Python does not tell when it closes a file.
+A file counts as unfinished only until it changes, and is never touched here.
 
 Files that are appended to or written by native code are not seen. Neither is a kill on another host, or after the data
 were loaded.
@@ -27,8 +28,10 @@ from harness.environment.processes import find_open_files, has_ended
 
 Calls = tuple[tuple[CodeType, int], ...]  # functions and their current lines, from the user's code inwards
 
-_UNFINISHED = "files.jsonl"  # each line has a path and a stamp
-_LIST = "writing"  # the name of a process's list has this word, its host and its id
+# Each line of these two files has a path and a stamp.
+INTERRUPTED = "interrupted.jsonl"
+SUSPECTED = "files.jsonl"
+_LISTS = {SUSPECTED: "writing", INTERRUPTED: "failed"}  # a process's list is named by this word, its host and its id
 
 _last_opened: dict[Calls, tuple[str, str]] = {}  # the last path that these calls have opened, and its stamp before that
 _open_files: _OpenFiles | None = None  # set only within `watch_writes`
@@ -39,7 +42,7 @@ class _OpenFiles:
 
     def __init__(self) -> None:
         self.pid = os.getpid()
-        self._file = _locate_folder() / f"{_LIST} {os.uname().nodename} {self.pid}"
+        self._file = self._locate_list(SUSPECTED)
         self._paths: dict[str, int | None] = {}  # with the descriptor that each had when it was last seen open
 
     def update(self, opening: str | None = None) -> None:
@@ -58,8 +61,12 @@ class _OpenFiles:
         still_open = [path for path in unfinished if _find_descriptor(path) is not None]
         if still_open:
             self._save(still_open)
+            self._file.replace(self._locate_list(INTERRUPTED))
         else:
             self._file.unlink(missing_ok=True)
+
+    def _locate_list(self, kind: str) -> Path:
+        return _locate_folder() / f"{_LISTS[kind]} {os.uname().nodename} {self.pid}"
 
     def _save(self, paths: Iterable[str]) -> None:
         """Write the list. It is opened each time, since a user's thread may call this after `watch_writes` ends."""
@@ -77,7 +84,8 @@ def watch_writes() -> Iterator[None]:
     """Run a block that loads a user's data, and remember the files that an error or a kill leaves unfinished."""
     global _open_files
     with suppress(OSError):
-        _adopt_lists()
+        _adopt_lists(SUSPECTED)
+        _adopt_lists(INTERRUPTED)
     open_files = _open_files = _OpenFiles()
     unfinished: Collection[str] = ()
     try:
@@ -114,14 +122,14 @@ def note_failure(error: BaseException) -> set[str]:
         if cause.__cause__ is not None and cause.__cause__ not in causes:
             causes.append(cause.__cause__)
     with suppress(OSError):
-        _remember(paths)
+        _remember(paths, INTERRUPTED)
     return paths
 
 
-def select_unfinished(paths: Collection[str]) -> list[str]:
-    """Return those of some absolute paths that were left unfinished, and have not changed since."""
+def select_unfinished(paths: Collection[str], kind: str) -> list[str]:
+    """Return those of some absolute paths that are `INTERRUPTED` or `SUSPECTED`, and have not changed since."""
     with suppress(OSError):
-        entries = read_lines(_locate_folder() / _UNFINISHED).entries if paths else []
+        entries = read_lines(_locate_folder() / kind).entries if paths else []
         return sorted({path for path, stamp in entries if path in paths and file_stamp(path) == stamp})
     return []
 
@@ -136,19 +144,19 @@ def _locate_folder() -> Path:
     return cache() / "unfinished"
 
 
-def _remember(paths: Iterable[str]) -> None:
+def _remember(paths: Iterable[str], kind: str) -> None:
     for path in filter(os.path.isfile, paths):
         _locate_folder().mkdir(parents=True, exist_ok=True)
-        append_line(_locate_folder() / _UNFINISHED, json.dumps([path, file_stamp(path)]))
+        append_line(_locate_folder() / kind, json.dumps([path, file_stamp(path)]))
 
 
-def _adopt_lists() -> None:
+def _adopt_lists(kind: str) -> None:
     """Remember the files in leftover lists: those of this host's ended processes, and of this one's earlier runs."""
-    for file in _locate_folder().glob(f"{_LIST} {os.uname().nodename} *"):
+    for file in _locate_folder().glob(f"{_LISTS[kind]} {os.uname().nodename} *"):
         pid = file.name.rpartition(" ")[2]
         if pid.isdecimal() and (int(pid) == os.getpid() or has_ended(int(pid))):
             with suppress(ValueError):
-                _remember(json.loads(file.read_bytes().partition(b"\n")[0]))
+                _remember(json.loads(file.read_bytes().partition(b"\n")[0]), kind)
             file.unlink()
 
 

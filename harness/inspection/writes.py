@@ -1,7 +1,7 @@
 """Finds the trainable parameters that a forward pass changes itself, as weight constraints and masks do.
 
 A write that depends on the batch, such as that of `Embedding(max_norm=1)`, lets replicas drift apart. `ddp` and
-`all_reduce` compare theirs at the end, and warn. `zero1` keeps the write of the tensor's owner. Algorithms that would
+`all_reduce` compare theirs at the end, and warn. `zero1` merges the writes of all workers. Algorithms that would
 lose the write refuse the model.
 """
 

@@ -13,13 +13,14 @@ import torch
 from harness.environment.hash_seed import VARIABLE, get_seed_environment
 from harness.environment.torch_private import tree_leaves
 from harness.environment.wandb_calls.routing import EARLY, send_calls_to
-from harness.errors import guard_optional_check
+from harness.errors import UserError, guard_optional_check
 from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, get_dry_run_results
 from harness.state.random_streams import forked_generators
 
 MANIFEST_KEY = "quick_sample_sketch"
 SKETCHED_SAMPLES = 16
+REREADS = 16  # how often a worker reads samples that differ again, since an augmentation may be rare
 SKETCHED_VALUES = 2**16  # of a larger tensor, at most this many evenly spaced values are summed
 FLOAT_TOLERANCE = 1e-2  # as a fraction of the tensor's norm; it allows for the rounding of bfloat16
 INTEGER_TOLERANCE = 1e-9
@@ -36,14 +37,20 @@ def keep_sketch(problem: Problem) -> Sketch:
     return [] if do_sketches_differ(sketch, _sketch_samples(problem, problem.num_samples)) else sketch
 
 
-def warn_about_other_samples(problem: Problem) -> str:
-    """Return a warning if this process has other samples than the one that has called `keep_sketch`, or else ""."""
+def check_samples(problem: Problem) -> None:
+    """Refuse to train if this process has other samples than the one that has called `keep_sketch`."""
     expected = get_dry_run_results(problem).get((keep_sketch.__name__,))  # the cached result, if there is one
-    if not expected or not do_sketches_differ(expected, _sketch_samples(problem, problem.num_samples)):
-        return ""
-    return (
-        "the training samples differ between the processes of this run, so the model is evaluated on other data than "
-        "it trains on: write sorted(set(...)) in place of list(set(...)), and seed the dataset's own random generators"
+    if not expected:
+        return
+    actual = _sketch_samples(problem, problem.num_samples)
+    if not do_sketches_differ(expected, actual):
+        return
+    for _ in range(REREADS):  # samples that change between two reads are augmented, which proves nothing
+        if do_sketches_differ(actual, _sketch_samples(problem, problem.num_samples)):
+            return
+    raise UserError(
+        "the training samples differ between the processes of this run, so the model would be evaluated on other data "
+        "than it trains on: seed the dataset's own random generators, and sort what it takes from a set or a folder"
     )
 
 

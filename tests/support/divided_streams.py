@@ -157,6 +157,16 @@ class ShuffledByRank(IterableDataset):
         return map(sample, random.Random(dist.get_rank()).sample(range(400), 400))
 
 
+class DividedAfterShuffleByRank(IterableDataset):
+    def __iter__(self):
+        return map(sample, of_rank(random.Random(dist.get_rank()).sample(range(400), 400)))
+
+
+class DrawnWithReplacement(IterableDataset):
+    def __iter__(self):
+        return map(sample, random.Random(dist.get_rank()).choices(range(4000), k=400))
+
+
 class EachTwice(IterableDataset):
     def __iter__(self):
         return map(sample, of_rank([(number + 1) // 2 for number in range(400)]))

@@ -16,11 +16,9 @@ CHECKSUMS = "checksums of rank "  # the checksums of its parameters, which shoul
 USERS_SUMMARY = "wandb.summary of rank "  # the values that the user's code has put into `wandb.summary`
 SKETCHES = "sketches of rank "  # the hashes of the samples that it has read from a stream
 LOSS_WARNING = "loss warning of rank "  # a warning that a term of the loss lacks a weight
-DATA_WARNING = "data warning of rank "  # a warning that its process has made other samples than are evaluated
 PLAN_WARNING = "plan warning of rank "  # a warning that the tensor plan may no longer fit
 FINAL_TEST = "final test"  # the workers' metrics on the whole test set, or the text of an error; no key of the summary
 # These are keys of the run's summary.
-OTHER_SAMPLES = "data/other_samples"  # the first `DATA_WARNING`
 OVERLAP = "data/overlap"  # the estimated fraction of a divided stream's samples that several readers got
 DIFFERS_AT = "data/differs_at"  # the position at which readers of the same stream got different samples
 UNWEIGHTED = "run/unweighted_loss"  # the first `LOSS_WARNING`
@@ -120,7 +118,7 @@ def _merge_keys_of_ranks(summary: dict[str, Any]) -> dict[str, Any]:
         unequal += [name for name in checksums if checksums[name] != replicas[0].get(name)]
     if unequal:
         summary[UNEQUAL] = list(dict.fromkeys(unequal))  # each name once
-    for prefix, key in ((LOSS_WARNING, UNWEIGHTED), (DATA_WARNING, OTHER_SAMPLES), (PLAN_WARNING, UNCHECKED_PLAN)):
+    for prefix, key in ((LOSS_WARNING, UNWEIGHTED), (PLAN_WARNING, UNCHECKED_PLAN)):
         for warning in _pop_prefixed(summary, prefix):
             summary.setdefault(key, warning)
     sketches: list[tuple[str, Hashes]] = []  # (reader, hashes), for each worker or loader that has read a stream

@@ -18,7 +18,7 @@ from collections.abc import Iterable, Mapping
 WHOLE = "whole"  # the name of every reader of an undivided stream
 Hashes = dict[int, tuple[int, int]]  # position -> (hash, weight); the weight is 32 if about one sample in 32 was hashed
 
-_LEAST_OVERLAP = 0.05  # a smaller fraction of equal samples may be duplicates that a dataset holds in different files
+LEAST_OVERLAP = 0.05  # a smaller fraction of equal samples may be duplicates that a dataset holds in different files
 _LEAST_DIFFERING = 0.1  # a smaller fraction of hashes may differ because processors round differently
 
 
@@ -60,6 +60,6 @@ def estimate_overlap(sketches: Mapping[str, Hashes]) -> float:
     # explain about odds * num_repeated shared hashes. The margins 4 and 3 limit false alarms to about 1 run in 10,000.
     odds = len(sketches) - 1
     most_by_chance = 4 * odds * (num_repeated + 3)
-    if num_shared <= most_by_chance or shared_samples < _LEAST_OVERLAP * all_samples:
+    if num_shared <= most_by_chance or shared_samples < LEAST_OVERLAP * all_samples:
         return 0.0
     return min(1.0, shared_samples / all_samples)

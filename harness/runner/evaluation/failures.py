@@ -5,8 +5,12 @@ from pathlib import Path
 
 from hardware.base import Execution
 from harness.core.contract.observation import Observation
-from harness.errors import Diverged, WorkerFailed
+from harness.core.measuring.measures import DIFFERS_AT, OVERLAP
+from harness.errors import Diverged, UserError, WorkerFailed
+from harness.problems.streams.coverage import MOST_S, MOST_SAMPLES, prove_overlap
+from harness.problems.streams.division import GIVE_A_SEED
 from harness.records.metrics import Row, Summary
+from harness.runner.program.stream_division import divide_stream, get_stream
 from harness.runner.setup import Setup
 from harness.state.weights import file_in
 from harness.target import Target
@@ -46,6 +50,23 @@ def find_missing_weights(home: Path | None) -> WorkerFailed | None:
         return None
     fix = "every worker must call worker.observe after each update; weights.save=false runs without saving"
     return WorkerFailed(f"the final model was not saved in {home}, since the workers did not report it: {fix}")
+
+
+def find_misread_stream(setup: Setup, summary: Summary) -> UserError | None:
+    """Return an error if readers of a stream got different samples that should be equal, or the other way round."""
+    stream = get_stream(setup)
+    if stream is None:
+        return None
+    if DIFFERS_AT in summary:
+        cause = f"{stream.field} differs each time that it is made, at the latest from sample {summary[DIFFERS_AT]:,}"
+        return UserError(f"{cause}, so workers that must agree on their samples did not: {GIVE_A_SEED}")
+    division = divide_stream(setup) if OVERLAP in summary else None
+    if division is None:
+        return None
+    # The estimate is only a suspicion. Its proof may read more of the stream than the check before the run could.
+    most_samples = max(MOST_SAMPLES, 2 * summary["progress/sample"])
+    overlap = prove_overlap(stream.source, division, most_samples, 6 * MOST_S)
+    return UserError(overlap) if overlap else None
 
 
 def find_divergence(snapshot: Observation | None, num_samples: int) -> Diverged | None:

@@ -3,16 +3,14 @@
 from collections.abc import Sequence
 
 from harness.core.measuring.measures import (
-    DIFFERS_AT,
     LOST_STATE,
-    OTHER_SAMPLES,
     OVERLAP,
     SHARED_STATE,
     UNCHECKED_PLAN,
     UNEQUAL,
     UNWEIGHTED,
 )
-from harness.problems.streams.division import GIVE_A_SEED
+from harness.problems.streams.coverage import DIVIDE_AFTER_SHUFFLE
 from harness.problems.streams.sketch import measure_copies
 from harness.problems.streams.stream import Stream
 from harness.records.metrics import Row, Summary
@@ -39,8 +37,7 @@ def find_warnings(
     unsteady = _warn_about_loss(setup, summary, rows, stall)
     warnings = [
         *(Caveat("samples", sentence) for sentence in warn_about_unfinished_files(setup)),
-        _warn_about_readers(setup, summary),
-        Caveat("samples", summary.get(OTHER_SAMPLES, "")),
+        _warn_about_overlap(setup, summary),
         Caveat("samples", summary.get(UNWEIGHTED, "")),
         Caveat("uncompiled", summary.get("run/uncompiled", "")),
         Caveat("state", summary.get(LOST_STATE, "")),
@@ -155,20 +152,16 @@ def _warn_about_miscount(setup: Setup, summary: Summary, budget_samples: int) ->
     return Caveat("miscounted", observed, "call worker.observe(model, samples=len(batch)) after each update")
 
 
-def _warn_about_readers(setup: Setup, summary: Summary) -> Caveat | None:
-    """Return a warning if readers of a stream got different samples that should be equal, or the other way round."""
+def _warn_about_overlap(setup: Setup, summary: Summary) -> Caveat | None:
+    """Return a warning if the shares of a stream seem to overlap. With a proof of that, the run fails."""
     stream = get_stream(setup)
     if stream is None:
         return None
-    if DIFFERS_AT in summary:
-        cause = f"{stream.field} differs each time that it is made, at the latest from sample {summary[DIFFERS_AT]:,}"
-        return Caveat("samples", f"{cause}, so workers that must agree on their samples did not", GIVE_A_SEED)
     # Copies within the dataset look like overlap too, so the overlap must be at least twice their fraction.
     if OVERLAP not in summary or summary[OVERLAP] < 2 * measure_copies([stream[at] for at in range(len(stream))]):
         return None
     overlap = f"about {summary[OVERLAP]:.0%} of the samples went to several workers or loaders in one pass"
-    fix = "shuffle with the same seed on all ranks, and then divide the samples or files among them"
-    return Caveat("samples", f"{overlap}, so the shares of {stream.field} probably overlap", fix)
+    return Caveat("samples", f"{overlap}, so the shares of {stream.field} probably overlap", DIVIDE_AFTER_SHUFFLE)
 
 
 def warn_about_repeats(setup: Setup, summary: Summary) -> str:

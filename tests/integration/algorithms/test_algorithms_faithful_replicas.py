@@ -2,7 +2,7 @@
 
 import pytest
 import torch
-from own_models import CLASSES, checked, execute_checked, executed
+from own_models import CLASSES, assert_equal, by_pytorch, by_twinclock, checked, execute_checked, executed
 from split_models import made
 from torch import nn
 
@@ -94,5 +94,13 @@ def test_a_write_that_all_replicas_make_is_not_reported(compression):
     assert not [key for key in execution.metrics if "unequal" in key or "checksums" in key]
 
 
-def test_zero1_names_the_parameter_whose_other_changes_it_drops():
-    assert any("entities.weight" in each for each in checked(made(build_renormed), "algorithm=zero1")[1])
+def build_clamped():
+    return Lookup(clamps=True)
+
+
+@pytest.mark.parametrize("hardware", ["sim_ethernet", pytest.param("cpu", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("build", [build_renormed, build_clamped])
+def test_zero1_keeps_the_writes_of_all_workers(build, hardware):
+    problem = made(build)
+    weights = by_twinclock(problem, "algorithm=zero1", f"hardware={hardware}")
+    assert_equal(weights, by_pytorch(problem, "sgd"))

@@ -1,4 +1,4 @@
-"""A run warns if it reads a file that an earlier run has left half-written, but not about a complete one."""
+"""A run is refused if it reads a file that an error has left half-written. After a kill, it can only warn."""
 
 import errno
 import gzip
@@ -38,15 +38,21 @@ def project(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
 
 
-@pytest.mark.slow(except_for=["killed"])
-@pytest.mark.parametrize("failure", ["os.kill(os.getpid(), 9)", "raise ConnectionError"], ids=["killed", "error"])
-def test_a_later_command_names_the_half_written_file_and_leaves_it(failure):
+@pytest.mark.slow(except_for=["error"])
+@pytest.mark.parametrize(
+    ("failure", "status", "verdict"),
+    [("os.kill(os.getpid(), 9)", 0, "probably incomplete"), ("raise ConnectionError", 1, "half written")],
+    ids=["killed", "error"],
+)
+def test_a_later_command_names_the_half_written_file_and_leaves_it(failure, status, verdict):
     Path("cached_rows.py").write_text(CODE.replace("FAIL", failure))
     assert command(*RUN, cwd=Path.cwd()).returncode != 0
     later = command(*RUN, cwd=Path.cwd())
-    assert "note: cache.txt is probably incomplete" in later.stdout, later.stderr
-    assert "first.txt" not in later.stdout
+    said = later.stdout + later.stderr
+    assert later.returncode == status and f"cache.txt is {verdict}" in said and "first.txt" not in said, said
     assert Path("cache.txt").read_text() == "0 1 2 3 4 5 6 7\n"
+    Path("cache.txt").touch()
+    assert command(*RUN, cwd=Path.cwd()).returncode == 0
 
 
 def fail():
@@ -104,11 +110,11 @@ def test_a_file_is_unfinished_if_an_error_interrupts_its_writing_and_until_it_ch
     path = os.path.abspath("data")
     with pytest.raises(KeyboardInterrupt) as failure, watch_writes():
         write(path)
-    assert select_unfinished([path]) == [path] * (write in INTERRUPTED)
+    assert select_unfinished([path], writes.INTERRUPTED) == [path] * (write in INTERRUPTED)
     if write is while_open:
         failure.value.file.close()
     Path(path).write_text("written again")
-    assert select_unfinished([path]) == []
+    assert select_unfinished([path], writes.INTERRUPTED) == []
 
 
 def test_a_process_without_free_descriptors_keeps_its_own_error(monkeypatch):

@@ -1,4 +1,4 @@
-"""All processes of a command order a set in the same way, and a run says so if their data differ all the same."""
+"""All processes of a command order a set in the same way, and a run is refused if their data differ all the same."""
 
 import json
 import os
@@ -7,8 +7,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from commands import ROOT
-from small_study import CHOICES, run_study, write_study
+from commands import ROOT, command
+from small_study import CHOICES, write_study
 
 SCRIPT = """
 import sys
@@ -61,11 +61,12 @@ def test_real_workers_number_classes_as_the_evaluation_does(tmp_path: Path) -> N
     assert done.returncode == 0, done.stderr
     summary = json.loads((tmp_path / "run/summary.json").read_text())
     assert summary["train/loss"] < 1
-    assert "data/other_samples" not in summary
 
 
 @pytest.mark.slow
-def test_a_run_warns_if_its_processes_have_made_different_data(tmp_path: Path) -> None:
+def test_a_run_is_refused_if_its_processes_have_made_different_data(tmp_path: Path) -> None:
     write_study(tmp_path, CLASSES)
-    summary = run_study(tmp_path, "hardware=cpu baseline=none +problem.dataset.is_unseeded=true")
-    assert "samples differ between the processes" in summary["run/warning"]
+    settings = "algorithm=all_reduce algorithm.learning_rate=0.1 hardware=cpu +problem.dataset.is_unseeded=true"
+    done = command(*CHOICES, *settings.split(), cwd=tmp_path)
+    assert done.returncode == 1 and "samples differ between the processes" in done.stderr, done.stderr
+    assert not [*tmp_path.rglob("*.safetensors")]

@@ -62,7 +62,6 @@ def test_real_workers_get_the_split_of_a_simulation(tmp_path: Path, target: str)
     write_study(tmp_path, SPLIT, "test_dataset: {_target_: script.dataset, part: 1}\n" + target)
     real = run_study(tmp_path, "hardware=cpu baseline=none", "real")
     simulated = run_study(tmp_path, "baseline=none", "simulated")
-    assert "data/other_samples" not in real
     assert real["eval/loss"] == pytest.approx(simulated["eval/loss"], rel=1e-5)  # float32 sums in another order
 
 

@@ -1,6 +1,7 @@
-"""A run warns if its shares overlap or its copies of a stream differ later, but not about copies in the data."""
+"""A run fails if its shares overlap or its copies of a stream differ later, but not for copies in the data."""
 
 import random
+import re
 
 import pytest
 import torch
@@ -8,7 +9,8 @@ from lasting import outcome_of
 from stream_runs import composed
 
 from harness.core.measuring.measures import DIFFERS_AT, OVERLAP, SKETCHES, Conclusion, distributions
-from harness.problems.streams import sketch
+from harness.errors import UserError
+from harness.problems.streams import coverage, sketch
 from harness.problems.streams.overlap import WHOLE
 from harness.problems.streams.sketch import Sketch, hash_samples
 
@@ -29,23 +31,43 @@ def shuffle(samples, seed):
 def run(kind, folder, *more):
     settings = [f"problem.dataset=divided_streams.{kind}", "algorithm.batch_size=50", "budget.steps=4", *more]
     setup = composed("Endless", "all_reduce", "problem.evaluated_samples=32", "tracking=files", *settings)[0]
-    return outcome_of(setup, folder).summary
+    return outcome_of(setup, folder)
 
 
 def test_a_run_says_how_many_samples_a_shuffle_by_rank_gives_to_both_workers(tmp_path):
     first, second = (shuffle(range(400), rank)[:200] for rank in range(2))
-    summary = run("ShuffledByRank", tmp_path, "data=sharded")
+    summary = run("ShuffledByRank", tmp_path, "data=sharded").summary
     assert summary[OVERLAP] == len({*first} & {*second}) / 200
     assert "probably overlap: shuffle with the same seed" in summary["run/warning"]
 
 
 def test_a_run_does_not_warn_if_the_undivided_stream_has_each_sample_twice(tmp_path):
-    assert "overlap" not in run("EachTwice", tmp_path, "data=sharded").get("run/warning", "")
+    assert "overlap" not in run("EachTwice", tmp_path, "data=sharded").summary.get("run/warning", "")
+
+
+# Two independent halves have a quarter of the samples in common, and both lack another quarter.
+PROVED = r"problem.dataset overlap, so that 2\d% of its samples go to several .* and 2\d% to none: shuffle"
+
+
+def test_shares_that_repeat_some_samples_and_lack_others_are_refused_before_the_run(tmp_path):
+    with pytest.raises(UserError, match=PROVED):
+        run("DividedAfterShuffleByRank", tmp_path, "data=sharded")
+
+
+def test_an_overlap_that_the_first_samples_do_not_show_fails_the_run(tmp_path, monkeypatch):
+    monkeypatch.setattr(coverage, "FIRST_SAMPLES", 0)
+    failure = run("DividedAfterShuffleByRank", tmp_path, "data=sharded").failure
+    assert isinstance(failure, UserError) and re.search(PROVED, str(failure))
+
+
+@pytest.mark.parametrize("kind", ["ShuffledByRank", "DrawnWithReplacement", "EachTwice"])
+def test_equal_samples_in_two_shares_are_no_proof(kind, tmp_path):
+    assert run(kind, tmp_path, "data=sharded").failure is None
 
 
 @pytest.mark.slow
-def test_real_workers_warn_about_a_stream_that_is_unseeded_after_its_first_samples(tmp_path):
-    assert "differs each time" in run("UnseededLater", tmp_path, "hardware=cpu")["run/warning"]
+def test_real_workers_fail_on_a_stream_that_is_unseeded_after_its_first_samples(tmp_path):
+    assert "differs each time" in str(run("UnseededLater", tmp_path, "hardware=cpu").failure)
 
 
 def test_files_that_two_shares_read_at_different_times_are_found_long_after():

@@ -89,7 +89,7 @@ def test_a_script_trains_as_in_a_plain_loop(tmp_path: Path, name: str, algorithm
         settings += " algorithm.batch_size=2"
     summary = run_study(tmp_path, settings)
     assert "speedup/throughput" in summary
-    assert not {"data/other_samples", "run/unweighted_loss"} & summary.keys()
+    assert "run/unweighted_loss" not in summary
     assert not [caveat for caveat in summary.get("run/caveats", ()) if caveat["kind"] in ("evaluation", "state")]
     weights = load_file(tmp_path / "runs/run/model.safetensors")
     if algorithm != "hogwild":
