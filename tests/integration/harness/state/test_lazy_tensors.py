@@ -11,6 +11,7 @@ from torch import nn
 
 from harness.state import tensor_files
 from harness.state.lazy_tensors import make_lazy_, read_for_forward
+from harness.state.pretrained import silence_transformers
 from harness.state.weights import file_in, load_weights_, save_merged, save_weights
 
 CPU = torch.device("cpu")
@@ -148,3 +149,19 @@ def test_adapters_of_a_lazy_model_are_merged_like_the_originals(options, tmp_pat
     peft = pytest.importorskip("peft")
     config = peft.LoraConfig(r=2, target_modules=["q_proj", "embed_tokens"], init_lora_weights=False, **options)
     assert_saved_alike(peft.get_peft_model(pretrained("llama"), config), save_merged, tmp_path, most=8)
+
+
+@pytest.mark.slow
+def test_the_shards_beside_an_adapter_are_not_named_as_the_trained_model(tmp_path, monkeypatch):
+    peft = pytest.importorskip("peft")
+    monkeypatch.setattr(tensor_files, "MAX_SHARD_BYTES", 1000)
+    config = peft.LoraConfig(r=2, target_modules=["q_proj"], init_lora_weights=False)
+    model, other = (peft.get_peft_model(pretrained("llama"), config).bfloat16() for _ in range(2))
+    save_merged(lazy(model, postpones=True)[0], tmp_path)
+    assert not [*tmp_path.glob("model*")] and len([*tmp_path.glob("base_model-*")]) > 2
+    load_weights_(other, file_in(tmp_path))
+    tokens = torch.arange(8)[None]
+    with silence_transformers():
+        of_transformers = type(model.get_base_model()).from_pretrained(tmp_path, dtype=torch.bfloat16)
+    for loaded in (other, of_transformers):
+        torch.testing.assert_close(loaded(tokens).logits, model(tokens).logits)
