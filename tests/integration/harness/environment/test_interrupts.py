@@ -173,13 +173,17 @@ def rows(where):
     return [json.loads(line) for line in (where / "history.jsonl").read_text().splitlines()]
 
 
+def describe_weights(where):
+    return f"the weights of the last evaluation point are kept: weights.load={where} starts a new run from them\n"
+
+
 def test_an_interrupt_in_mid_run_says_what_is_kept(tmp_path):
     done = in_mid_run(tmp_path)
     where = directory(tmp_path)
     seen = rows(where)[1:]
     what = f"up to epoch {seen[-1]['progress/epoch']:.3g} ({len(seen)} evaluation points)"
     assert done.returncode == 130 and len(seen) > 1
-    assert done.stderr == f"interrupted in mid-run: the results {what} are in {where}\n"
+    assert done.stderr == f"interrupted in mid-run: the results {what} are in {where}\n{describe_weights(where)}"
 
 
 def test_an_interrupt_before_the_first_snapshot_says_that_the_initial_model_is_kept(tmp_path):
@@ -205,7 +209,7 @@ def test_an_interrupt_during_evaluation_keeps_the_finished_rows(tmp_path):
     seen, summary = rows(where), json.loads((where / "summary.json").read_text())
     assert done.returncode == 130 and ["train/loss" in row for row in seen] == [True] * 3 + [False] * 7
     kept = f"the results up to epoch 1 (9 evaluation points) are in {where}; the last 7 have no losses yet"
-    assert done.stderr == f"interrupted while the observed models were evaluated: {kept}\n"
+    assert done.stderr == f"interrupted while the observed models were evaluated: {kept}\n{describe_weights(where)}"
     assert summary["run/status"] == "interrupted" and summary["perf/samples_per_s"] > 0
     assert not {"train/loss", "target/reached"}.intersection(summary)
 
@@ -242,7 +246,7 @@ def test_trials_that_have_finished_before_an_interrupt_are_counted(tmp_path, obs
     chosen += ["algorithm.trials=3", f"budget.observations={observations}", "budget.epochs=3"]
     done = command("--config-dir", str(tmp_path), *chosen, runs_dir=tmp_path / "runs")
     kept = f"{seen}2 finished trials are in {directory(tmp_path)}"
-    assert (done.returncode, done.stderr) == (130, f"interrupted in mid-run: {kept}\n")
+    assert (done.returncode, done.stderr.splitlines()[0]) == (130, f"interrupted in mid-run: {kept}")
 
 
 SWALLOWS = """
