@@ -5,8 +5,8 @@ from typing import Literal
 
 SEARCHED = "searched"  # the entry of a manifest that has the fields of `FoundRates`
 
-# Who gives a run its rate: the user, a built-in problem or algorithm, or trials.
-RateSource = Literal["user", "problem", "search"]
+# Who gives a run its rate: the user, a built-in problem or algorithm, or trials. A guess suits nothing in particular.
+RateSource = Literal["user", "problem", "search", "guess"]
 
 
 @dataclass(frozen=True)

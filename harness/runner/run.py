@@ -20,7 +20,7 @@ from harness.runner.data_turns import take_turn_to_load
 from harness.runner.evaluate import evaluate_run, make_failed_outcome
 from harness.runner.evaluation.curves import Curves
 from harness.runner.execute import execute_run
-from harness.runner.rates.settling import settle_rates_
+from harness.runner.rates.settling import renew_notes, settle_rates_
 from harness.runner.record import Recording, open_recording
 from harness.runner.resume.run_folder import open_run_folder
 from harness.runner.setup import Setup
@@ -56,7 +56,10 @@ def run_config(
             setup, notes = check_setup(setup)  # 2. check
 
         setup = add_own_steps(setup, progress)
+        checked_budget = setup.settings.budget
         setup = settle_rates_(config, setup, progress, folder.resumes)
+        if setup.settings.budget != checked_budget:
+            notes = renew_notes(setup, notes)
         setup = take_target(setup, progress, folder.resumes)
         setup, info, notes = folder.accept(setup, [*notes, *list_target_notes(setup)])
 

@@ -264,8 +264,8 @@ class Setup:
         return replace(self, algorithm=algorithm, hardware=hardware, has_default_workers=False)
 
     def without_rate_trials(self) -> Setup:
-        """Return the setup of a run that keeps a stored learning rate, which no search has found."""
-        source = "problem" if self.rate_source == "search" else self.rate_source
+        """Return the setup of a run that keeps its learning rate, which no search has found."""
+        source = "guess" if self.rate_source == "search" else self.rate_source
         return replace(self, rate_source=source, needs_rate_trials=False)
 
     def large(self) -> Setup:

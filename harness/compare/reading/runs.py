@@ -90,18 +90,21 @@ def _drop_differing_targets(runs: Sequence[Run]) -> list[Run]:
     """Return the runs without the targets that their searches have taken, if these differ for one problem.
 
     Nobody has asked for these targets, so they must not split a table. The table then chooses one for all its runs.
+    A target stays if another run has typed it, as the commands that follow a sweep do.
     """
 
     def identify_task(run: Run) -> str:
         return digest([run.config.get("problem"), run.target.metric])
 
+    typed = {(identify_task(run), run.target.level) for run in runs if not run.has_searched_target}
+    free = [run.has_searched_target and (identify_task(run), run.target.level) not in typed for run in runs]
     levels_by_task: dict[str, set[float | None]] = {}
-    for run in runs:
-        if run.has_searched_target or run.target.level is None:
+    for run, is_free in zip(runs, free, strict=True):
+        if is_free or run.target.level is None:
             levels_by_task.setdefault(identify_task(run), set()).add(run.target.level)
     comparable = []
-    for run in runs:
-        differs = run.has_searched_target and len(levels_by_task[identify_task(run)]) > 1
+    for run, is_free in zip(runs, free, strict=True):
+        differs = is_free and len(levels_by_task[identify_task(run)]) > 1
         comparable.append(_drop_target(run) if differs else run)
     return comparable
 

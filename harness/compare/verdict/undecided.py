@@ -16,6 +16,7 @@ from harness.compare.reading.settings import depends_on_length, training
 from harness.compare.verdict.durations import read_durations_s
 from harness.compare.verdict.repeating import command, list_target_overrides
 from harness.target import GIVEN_UP
+from harness.terminal.speedup import RATE_SOURCE
 
 MARGIN = 1.2  # the deciding run's budget as a multiple of the leader's time, since real times vary
 LIMITS = ("epochs", "steps", "tokens", "rounds", "seconds")  # a run ends at the first of these limits that it reaches
@@ -110,6 +111,9 @@ def has_stopped_before(run: Run, leader_s: float) -> bool:
 
 def _identify_training(run: Run) -> tuple:
     """Return a key that runs share if they train alike on one machine, and differ at most in budget and evaluation."""
+    if run.summary.get(RATE_SOURCE) == "search":  # a search with another budget may find another rate
+        config = {**run.config, "algorithm": run.config["algorithm"] | {"learning_rate": None}}
+        run = run.changed(manifest={**run.manifest, "config": config})
     return run.settings_id, run.machine, training(run.manifest)
 
 

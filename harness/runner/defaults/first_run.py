@@ -1,6 +1,7 @@
 """Keeps a run on the default problem within half a minute on two cores, since it is most users' first one."""
 
 from algorithms.parts.federation.clients import WithClients
+from harness.runner.checks.budget import why_no_early_end
 from harness.runner.defaults.keys import replace_setting_
 from harness.runner.defaults.notes import find_default_problem
 from harness.runner.defaults.workers import CLIENTS, PARTICIPATION, lower_workers_
@@ -36,6 +37,8 @@ def end_at_target_(defaults: Defaults, setup: Setup) -> Setup:
     if not _has_usual_problem(setup) or setup.algorithm.compared_with != "sgd":
         return setup
     if any(map(defaults.is_typed, ("budget", "target", "problem.target_loss"))):
+        return setup
+    if setup.settings.target.level is None or why_no_early_end(setup):
         return setup
     setup = replace_setting_(defaults, setup, "budget.observations", OBSERVATIONS, "evaluations take long")
     return replace_setting_(defaults, setup, "budget.until_target", True, "the speedup needs no further steps")

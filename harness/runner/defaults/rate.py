@@ -137,12 +137,20 @@ def keeps_sample_rate(defaults: Defaults) -> bool:
     return defaults.is_typed("problem.learning_rate") and not defaults.is_typed("problem.minibatch_learning_rate")
 
 
+def keeps_files_rate(defaults: Defaults, setup: Setup) -> bool:
+    """Return whether a run without a recipe starts from the number in its algorithm's file, and not the problem's."""
+    has_number = _has_files_number(defaults) and setup.algorithm.known_settings.optimizer is not None
+    return has_number and find_any_recipe(setup) is None and not _has_unsuited_number(defaults, setup, False)
+
+
+def _has_files_number(defaults: Defaults) -> bool:
+    return defaults.has(RATE) and written(defaults.config, RATE) not in (BATCH_RATE, SAMPLE_RATE)
+
+
 def _has_unsuited_number(defaults: Defaults, setup: Setup, has_recipes_optimizer: bool) -> bool:
     """Return whether the rate is a fixed number in the algorithm's file, which was measured on other problems."""
     optimizer = setup.algorithm.known_settings.optimizer
-    if optimizer is None or not defaults.has(RATE) or written(defaults.config, RATE) in (BATCH_RATE, SAMPLE_RATE):
-        return False
-    if _is_built_in(defaults, setup):
+    if optimizer is None or not _has_files_number(defaults) or _is_built_in(defaults, setup):
         return False
     if has_recipes_optimizer or defaults.has(SGD_RATE) or not normalises_steps(optimizer):
         return True
@@ -203,7 +211,8 @@ def _find_highest_rate(setup: Setup, recipe: Recipe, updates: int) -> float:
     if recipe.highest_local_rate is None or updates > 1 or averages_every_step(algorithm):
         return math.inf
     batch_size = algorithm.count_batch_samples(setup.problem)
-    return max(recipe.highest_local_rate, recipe.find_rate(batch_size, setup.problem.minibatch_size))
+    rated_batch_size = setup.rated_batch_size or setup.problem.minibatch_size
+    return max(recipe.highest_local_rate, recipe.find_rate(batch_size, rated_batch_size))
 
 
 def count_stale_updates(setup: Setup) -> int:

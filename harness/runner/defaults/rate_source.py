@@ -5,7 +5,7 @@ from dataclasses import replace
 from algorithms.parts.optimizers.built_in import PlainSGD
 from harness.problems.hints import get_hints
 from harness.runner.defaults.keys import BATCH_RATE, RATE, SAMPLE_RATE, SGD_RATE, is_referred_to
-from harness.runner.defaults.rate import count_stale_updates, has_users_hint, keeps_sample_rate
+from harness.runner.defaults.rate import count_stale_updates, has_users_hint, keeps_files_rate, keeps_sample_rate
 from harness.runner.defaults.recipe import build_recipe_optimizer, find_any_recipe, has_native_kernel, is_same_kind
 from harness.runner.setup import Setup
 from harness.settings.defaults import Defaults, written
@@ -22,7 +22,9 @@ def name_rate_source_(defaults: Defaults, setup: Setup) -> Setup:
         return replace(setup, rate_source="user", needs_rate_trials=may_change and is_stale)
     if may_change and not _has_measured_rates(setup):
         return replace(setup, rate_source="search", needs_rate_trials=True)
-    return replace(setup, rate_source="user" if _has_unrated_optimizer(defaults, setup) else "problem")
+    is_unrated_model = setup.problem.runs_user_code and not _has_measured_rates(setup)
+    is_guess = is_unrated_model or _has_unrated_optimizer(defaults, setup)
+    return replace(setup, rate_source="guess" if is_guess else "problem")
 
 
 def mark_searched_rate_(defaults: Defaults, setup: Setup) -> Setup:
@@ -47,7 +49,7 @@ def _has_users_problem_rate(defaults: Defaults, setup: Setup) -> bool:
         takes_single_samples = setup.algorithm.batch_size == 1 or setup.algorithm.takes != "rows"
         if takes_single_samples or keeps_sample_rate(defaults):
             return not defaults.has("problem.learning_rate")
-    return not defaults.has(SGD_RATE)
+    return not defaults.has(SGD_RATE) and not keeps_files_rate(defaults, setup)
 
 
 def _has_unrated_optimizer(defaults: Defaults, setup: Setup) -> bool:

@@ -5,7 +5,8 @@
     3. The run's rates race from the baseline's winner, and a default budget grows until the winner arrives within it.
 
 Each winner is rehearsed with another seed, and its rate is halved if it then fails.
-A large or slow model gets no target and no race. A few short trials choose each of its rates by their loss.
+A large or slow model gets no target and no race. A few short trials choose each of its rates by their loss, and the
+run takes half of the best one, since a rate that leads early may blow up later.
 """
 
 import math
@@ -40,6 +41,7 @@ BASELINE_ROOM = 4.0  # the baseline's trials take at most this multiple of a def
 LONGER_SCHEDULES = 3  # the most times that a default budget is doubled, if the schedule follows it
 BRIEF_TRIALS = 4  # the most trials for each rate of a large or slow model
 BRIEF_FRAC = 0.25  # each of them takes at most this fraction of the budget
+BRIEF_MARGIN = 2.0  # the best rate of these trials is divided by this
 STALE_STEPS = 16  # a short trial has at least this many steps of each asynchronous worker
 
 
@@ -86,13 +88,17 @@ class RunSearch:
                 return _Taken(vars(self._baseline_trials.run(begin, "taking a target from sequential training")))
             return _Taken(None)
 
-        fields = search_once("target", self._baseline, _Taken, search).learning
+        fields = search_once(self._name("target"), self._baseline, _Taken, search).learning
         return None if fields is None else Learning(**fields)
 
     def find_rates(self, target: Target) -> FoundRates:
         """Return the rates with which the baseline and the run reach a target in the fewest samples."""
         baseline = _set_target(self._baseline, target)
-        of_baseline = search_once(self._name("baseline"), baseline, RaceWinner, partial(self._search_baseline, target))
+        if self._is_baseline_rate_unused():
+            of_baseline = RaceWinner(baseline.algorithm.learning_rate, is_brief=True)
+        else:
+            search = partial(self._search_baseline, target)
+            of_baseline = search_once(self._name("baseline"), baseline, RaceWinner, search)
         run = _set_target(_set_epochs(self._setup, count_budget_epochs(self._setup)), target)
         of_run = of_baseline
         if run.algorithm != baseline.algorithm or of_baseline.is_brief:
@@ -118,7 +124,15 @@ class RunSearch:
         return FoundRates(search_once("stale", run, RaceWinner, search).rate, baseline_rate=rate)
 
     def _name(self, search: str) -> str:
-        return f"{search} with a default budget" if self._has_default_budget else search
+        """Return the name of a search with all that decides its result, and that its `Origin` lacks."""
+        budget = " with a default budget" if self._has_default_budget and search != "target" else ""
+        return f"{search}{budget}{' of a large model' if self._setup.problem.is_large else ''}"
+
+    def _is_baseline_rate_unused(self) -> bool:
+        """Return whether the model is large, and its baseline is absent or gives only a throughput."""
+        setup = self._setup
+        is_short_or_absent = size.may_be_shortened(setup) or setup.settings.baseline == "none"
+        return setup.problem.is_large and (is_short_or_absent or bool(size.why_no_room(self._baseline)))
 
     def _list_learning_arguments(self, target: Target) -> tuple[Target, float, float, float]:
         baseline = self._baseline
@@ -134,9 +148,6 @@ class RunSearch:
                 rough = trials.run(partial(find_rough_learning, "", *self._list_learning_arguments(target)), label)
                 room = BASELINE_ROOM if self._has_default_budget else 1.0
                 return _race(trials, label, target, rough.rate, self._baseline_epochs, room * self._baseline_epochs)
-        may_need_no_rate = size.may_be_shortened(self._setup) or self._setup.settings.baseline == "none"
-        if (self._setup.problem.is_large and may_need_no_rate) or size.why_no_room(self._baseline):
-            return RaceWinner(rate, is_brief=True)
         return _try_briefly(trials, label, target, rate)
 
     def _search_run(self, run: Setup, of_baseline: RaceWinner) -> RaceWinner:
@@ -157,7 +168,7 @@ class RunSearch:
                         trials = Trials(_set_epochs(run, 2 * trials.setup.epochs), run.epochs, self._progress)
                         winner = _race(trials, label, target, winner.rate, math.inf, math.inf)
                 return winner
-        return _try_briefly(trials, label, target, rate)
+        return _try_briefly(trials, label, target, BRIEF_MARGIN * rate if of_baseline.is_brief else rate)
 
 
 def _race(
@@ -181,13 +192,13 @@ def _race(
 
 
 def _try_briefly(trials: Trials, label: str, target: Target, rate: float) -> RaceWinner:
-    """Return the best rate of a few short trials; `rate` itself if no machine can run them."""
+    """Return a safe rate from a few short trials; `rate` itself if no machine can run them."""
     setup = trials.setup
     step_epochs = compute_step_epochs(setup)
     epochs = min(_count_short_steps(setup) * step_epochs, max(BRIEF_FRAC * setup.epochs, size.FEW_STEPS * step_epochs))
     search = climb_rates("", target, [point_of(rate)], min(epochs, setup.epochs), COARSE, BRIEF_TRIALS)
     with suppress(NoTrials):
-        rate = trials.run_briefly(search, label).rate
+        rate = trials.run_briefly(search, label).rate / BRIEF_MARGIN
     return RaceWinner(rate, is_brief=True)
 
 

@@ -5,6 +5,7 @@ of the row have the same ones, even if they are added by a later release.
 """
 
 import json
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from harness.records.record import Record
 from harness.runner.baselines.setups import FOUND
 from harness.runner.baselines.taken_target import find_shared_learning, set_target
 from harness.runner.building.components import build_tracking
+from harness.runner.check import check_setup
 from harness.runner.checks.budget import check_early_end
 from harness.runner.defaults.keys import EPOCHS, RATE
 from harness.runner.found_rates import SEARCHED, FoundRates
@@ -25,6 +27,7 @@ from harness.runner.rates.search import RunSearch
 from harness.runner.rates.trials import SearchFailed
 from harness.runner.setup import Setup
 from harness.settings.arguments import read_setting_key
+from harness.settings.defaults import REPLACES
 from harness.settings.folders import shown
 from harness.terminal.progress import Progress
 from harness.tuning.level import Learning
@@ -44,7 +47,7 @@ def settle_rates_(config: DictConfig, setup: Setup, progress: Progress, resumes:
         rates, learning = _find_for_row(config, setup, progress)
     except SearchFailed as failure:  # the run reports a fault of its own, and the next command searches again
         progress.say(f"note: {RATE}={setup.algorithm.learning_rate:g} stays, since the trials have failed: {failure}")
-        return _check_early_end(replace(setup, rate_source="user"))
+        return _check_early_end(setup.without_rate_trials())
     if learning is not None:
         setup = set_target(setup, learning)
     if line := _describe_rates(setup, rates):
@@ -52,6 +55,9 @@ def settle_rates_(config: DictConfig, setup: Setup, progress: Progress, resumes:
     setup = _check_early_end(setup)
     budget = setup.settings.budget
     if rates.epochs is not None:
+        if rates.epochs > setup.epochs:
+            note = f"{EPOCHS}={rates.epochs:g}{REPLACES}the best trial has needed about half of that to the target"
+            setup = replace(setup, suited={**setup.suited, EPOCHS: note})
         budget = replace(budget, epochs=rates.epochs)
         OmegaConf.update(config, EPOCHS, rates.epochs)
     if rates.rate != setup.algorithm.learning_rate:
@@ -63,9 +69,15 @@ def settle_rates_(config: DictConfig, setup: Setup, progress: Progress, resumes:
     return replace(setup, tracking=build_tracking(config)) if has_stale_tracking else setup
 
 
+def renew_notes(setup: Setup, notes: Sequence[str]) -> list[str]:
+    """Return the notes of a run whose budget has grown since its checks, in place of those on its earlier budget."""
+    _, renewed = check_setup(setup)
+    return list(dict.fromkeys([*(note for note in notes if "budget." not in note), *renewed]))
+
+
 def _check_early_end(setup: Setup) -> Setup:
     """Refuse a run that is to end at its target, if its search has taken none."""
-    check_early_end(replace(setup, rate_source="user"), obstacle="")
+    check_early_end(setup.without_rate_trials(), obstacle="")
     return setup
 
 
@@ -76,9 +88,9 @@ def _describe_rates(setup: Setup, rates: FoundRates) -> str:
         unstable = f"{rate}, since stale updates make your rate of {rates.baseline_rate:g} unstable"
         return unstable if rates.rate != rates.baseline_rate else ""
     if rates.is_brief:
-        return f"{rate} was the best in a few short trials"
-    of_baseline = f", and {rates.baseline_rate:g} for the baseline" if setup.settings.baseline in FOUND else ""
-    return f"{rate} was the best in trials{of_baseline}"
+        return f"a few short trials have chosen {rate}"
+    of_baseline = f" for the run, and {rates.baseline_rate:g} for its baseline"
+    return f"trials have chosen {rate}{of_baseline if setup.settings.baseline in FOUND else ''}"
 
 
 def _restore_rates(setup: Setup) -> Setup:

@@ -54,7 +54,7 @@ dataset: {_target_: rated.dataset, seed: 0}
 loss: {_target_: torch.nn.CrossEntropyLoss}
 """
 CLUSTER = "hardware=sim_ethernet hardware/compute=fixed"
-SEARCHED = " was the best in trials"
+SEARCHED = "trials have chosen "
 
 
 @pytest.fixture
@@ -91,7 +91,7 @@ def test_a_run_finds_its_rate_and_target_and_other_seeds_and_machines_search_not
     printed = train(study, f"algorithm=all_reduce {CLUSTER} hardware.num_workers=4 hydra.run.dir=first")
     manifest, summary = read(study / "first")
     rate = get_rate(study / "first")
-    assert printed.count(SEARCHED) == 1 and f"algorithm.learning_rate={rate:g}{SEARCHED}" in printed
+    assert printed.count(SEARCHED) == 1 and f"{SEARCHED}algorithm.learning_rate={rate:g} " in printed
     assert rate >= 1  # the inputs are small, so the first guess of 0.1 is far too low
     assert summary["target/reached"] and summary["run/rate_source"] == "search"
     assert summary.keys() >= {"stat/efficiency_ratio", "speedup/time_to_target"}
@@ -192,6 +192,44 @@ def test_separate_runs_whose_searches_took_other_targets_are_ranked_together(stu
     assert len({row["target"] for row in json.loads((study / "table.json").read_text())}) == 1
 
 
+@pytest.mark.slow
+def test_a_taken_target_stays_if_another_run_has_typed_it(study):
+    settings = f"algorithm=all_reduce {CLUSTER} hardware.num_workers=2"
+    train(study, f"{settings} hydra.run.dir=taken")
+    level = read(study / "taken")[1]["target/value"]
+    train(study, f"{settings} target.loss={level} seed=1 hydra.run.dir=typed")
+    train(study, f"{settings} budget.epochs=1 hydra.run.dir=other")
+    assert read(study / "other")[1]["target/value"] != level
+    module("harness.commands.compare", "taken", "typed", "other", "--json=table.json", cwd=study)
+    rows = json.loads((study / "table.json").read_text())
+    assert sum(row["simulated_runs"] for row in rows if row["target"] == f"train/loss <= {level:g}") == 2
+
+
+@pytest.mark.slow
+def test_a_large_model_without_a_baseline_leaves_no_guess_for_a_later_baseline(study):
+    settings = f"algorithm=all_reduce {CLUSTER} hardware.num_workers=2"
+    train(study, f"{settings} weights.large_bytes=1 baseline=none")
+    train(study, f"{settings} weights.large_bytes=1 hydra.run.dir=large")
+    train(study, f"{settings} hydra.run.dir=small")
+    manifest, summary = read(study / "large")
+    assert manifest["searched"]["baseline_rate"] > 0.5
+    assert summary["train/loss"] < 0.7  # twice the rate blows up at the end
+    assert read(study / "small")[1]["target/reached"]
+
+
+@pytest.mark.slow
+def test_the_notes_are_those_of_the_budget_that_has_grown(study):
+    printed = train(study, f"algorithm=local_sgd {CLUSTER} hardware.num_workers=32 baseline=none hydra.run.dir=run")
+    epochs = read(study / "run")[0]["config"]["budget"]["epochs"]
+    assert epochs > 10 and f"budget.epochs={epochs:g}" in printed and "budget.epochs=10 " not in printed
+
+
+@pytest.mark.parametrize("setting", ["problem.label_noise=0.2", "+hardware.deaths.1=0.5", "data.order=permuted"])
+def test_a_run_on_the_default_problem_ends_at_its_target_only_if_it_can(setting):
+    run = unchecked("algorithm=gossip", "hardware=sim_ethernet", setting, as_typed=True)
+    assert run.choices["problem"] == "mnist1d" and not run.settings.budget.until_target
+
+
 def test_a_scheduler_with_its_own_rate_leaves_the_rate_near_its_first_guess():
     search = find_best_learning("", Target(None), 0.1, 10.0)
     assert driven(search, lambda trials: [Result(initial=2.0, halfway=1.0)] * len(trials)).rate == 0.0625
@@ -206,7 +244,7 @@ def test_a_built_in_rate_is_scaled_from_the_batch_that_it_was_measured_for(small
 
 def test_a_guess_for_an_optimizer_is_not_called_the_problems_rate():
     run = unchecked("problem=digits_mlp", "algorithm=ddp", "algorithm/optimizer=adagrad", "hardware=sim_ethernet")
-    assert (run.rate_source, run.needs_rate_trials) == ("user", False)
+    assert (run.rate_source, run.needs_rate_trials) == ("guess", False)
 
 
 @pytest.fixture
@@ -230,8 +268,10 @@ def build(study, monkeypatch):
         ("algorithm=hogwild problem.minibatch_learning_rate=0.1", "user", True),
         ("algorithm=parameter_server problem.minibatch_learning_rate=0.1", "user", True),
         ("algorithm=parameter_server algorithm.learning_rate=0.1", "user", False),
-        ("algorithm=local_sgd algorithm.outer_learning_rate=${algorithm.learning_rate}", "problem", False),
-        ("algorithm=ensemble", "problem", False),
+        ("algorithm=local_sgd algorithm.outer_learning_rate=${algorithm.learning_rate}", "guess", False),
+        ("algorithm=ensemble", "guess", False),
+        ("algorithm=diloco problem.minibatch_learning_rate=0.05", "search", True),
+        ("algorithm=diloco problem.minibatch_learning_rate=0.001", "user", False),
     ],
 )
 def test_only_a_rate_that_nobody_gave_is_searched(build, settings, source, has_trials):
@@ -284,5 +324,5 @@ def test_a_large_or_slow_model_gets_only_a_few_short_trials(build, monkeypatch, 
     search = RunSearch(run, Progress(Terminal()))
     assert search.find_learning() is None
     found = search.find_rates(run.settings.target)
-    assert found.is_brief and found.rate > 1
+    assert found.is_brief and found.rate > 0.5
     assert len(lengths) <= 2 * BRIEF_TRIALS and max(lengths) <= run.epochs / 4

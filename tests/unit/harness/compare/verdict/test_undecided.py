@@ -1,5 +1,6 @@
 """A run that stopped before the leader's time has not lost."""
 
+import json
 import re
 import shlex
 from html import unescape
@@ -13,6 +14,7 @@ from harness.commands.compare import compare, parser
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs
 from harness.compare.verdict.decisions import choices, winner
+from harness.records.record import Record
 
 DECIDING = "budget.seconds=4.8 budget.until_target=true"  # 1.2 times the leader's 4 s
 
@@ -63,6 +65,18 @@ def test_a_run_that_needs_its_length_in_advance_is_given_a_budget_in_epochs(tmp_
     write_trained(tmp_path / "leader", "ddp", curve(4))
     write_trained(tmp_path / "short", "diloco", curve(20, epoch_s=0.1), config=config)
     assert twinclock.compare(tmp_path).undecided == ["budget.epochs=48"]
+
+
+@pytest.mark.parametrize(("source", "is_decided"), [("search", True), ("user", False)])
+def test_a_longer_run_with_another_rate_decides_only_if_both_rates_were_searched(tmp_path, source, is_decided):
+    write_trained(tmp_path / "leader", "ddp", curve(4))
+    for name, rate, epochs in [("short", 2.0, 10), ("long", 1.0, 48)]:
+        config = {"algorithm": {"learning_rate": rate}, "budget": {"epochs": epochs}}
+        folder = write_trained(tmp_path / name, "diloco", curve(99, 0.1, epochs=epochs), config=config)
+        Record(folder).amend({"suited": ["algorithm.learning_rate"]})
+        summary = json.loads((folder / "summary.json").read_text())
+        (folder / "summary.json").write_text(json.dumps(summary | {"run/rate_source": source}))
+    assert (not twinclock.compare(tmp_path).undecided) == is_decided
 
 
 @pytest.mark.parametrize(("needs", "fastest"), [(20, "diloco(seconds=4.8,until_target=true)"), (99, "ddp")])
