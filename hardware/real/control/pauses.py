@@ -6,6 +6,9 @@
 The flag is raised at an arbitrary moment, so workers in lockstep almost always stop before the same step. A rank that
 is blocked instead, such as a server, loses no run time either: the run's clock stops once the last worker has stopped.
 Threads in compiled code see the flag only when they return to Python, at the end of a "stretch" (`stretches.py`).
+
+Asynchronous workers stop at different times. If they went on together, they would queue at their server for many steps.
+So each of them sleeps for the same time, and they go on as far apart as they have stopped.
 """
 
 import threading
@@ -21,8 +24,8 @@ LOOK_S = 0.25  # seconds between two calls of the monitor
 WAIT_S = 0.005  # seconds between two checks whether the workers have stopped
 SLEEP_S = 0.001  # seconds between a paused worker's checks whether it may continue
 PATIENCE_S = 0.1  # the shortest wait for the other workers once one worker has stopped
-# A pause releases asynchronous workers together, although they stopped at different times. They then queue at a busy
-# server, which costs about ten times the gap between their stops. So the next pause waits for a multiple of that gap.
+# While asynchronous workers stop and go on one by one, their server has less load than usual. That lasts for the gap
+# between their stops, so the next pause waits for a multiple of this gap.
 GAPS_BETWEEN_PAUSES = 200
 MAX_PAUSE_INTERVAL_S = 60.0  # the longest such wait
 _IS_RAISED, _STOPPED_S, _PROBES_FROM = range(3)  # the positions of the values in a `PauseFlag`'s memory
@@ -72,9 +75,18 @@ class PauseFlag:
         self._values[_IS_RAISED] = 0.0
 
     def wait(self, counters: Counters, look: Callable[[], None]) -> None:
-        """Count this worker as paused, and sleep until the flag is lowered, or a regular call of `look` raises."""
+        """Count this worker as paused, and sleep until the flag is lowered, and for at least the pause's length.
+
+        Args:
+            look: is called regularly, and may end the sleep by raising an error.
+        """
+        origin_s = time.perf_counter() - self.stopped_s()  # `lower` adds the pause's length to `stopped_s`
         counters.add("paused", 1)
         while self.is_raised:
+            look()
+            time.sleep(SLEEP_S)
+        until_s = origin_s + self.stopped_s()
+        while time.perf_counter() < until_s:
             look()
             time.sleep(SLEEP_S)
 
@@ -92,6 +104,7 @@ class Pauses:
         has_more: returns whether there are snapshots that the monitor has not been given.
         hand_over: gives these snapshots to the monitor; called in a pause.
         may_postpone: whether a pause may wait for `GAPS_BETWEEN_PAUSES`; see `may_postpone_pauses`.
+        keeps_gaps: whether the workers go on as far apart as they have stopped, and not together.
 
     Attributes:
         spans: the host times (begin, end) between which the run's clock stood still.
@@ -107,7 +120,9 @@ class Pauses:
         has_more: Callable[[], bool] = lambda: False,
         hand_over: Callable[[], None] = lambda: None,
         may_postpone: bool = False,
+        keeps_gaps: bool = False,
     ) -> None:
+        self._keeps_gaps = keeps_gaps
         self._may_postpone = may_postpone
         self._next_pause_s = 0.0  # no pause begins before this time
         self._has_more = has_more
@@ -175,7 +190,10 @@ class Pauses:
             end_s = time.perf_counter()
             self.spans.append((self._last_stop_s, end_s))
             self._flag.probes_from = self._monitor.probes_from
-            self._flag.lower(end_s - self._last_stop_s)
+            begin_s = self._last_stop_s
+            if self._keeps_gaps:  # the length must cover the wait of the first worker, whose stop was noticed late
+                begin_s = max(self._raised_s, self._first_stop_s - PATIENCE_S)
+            self._flag.lower(end_s - begin_s)
         if is_late.is_set():
             limit = f"hardware.timeout_s={self._timeout_s:g}"
             fix = "raise it, or set evaluate_on=workers"

@@ -107,6 +107,7 @@ class _Parent:
             self._has_snapshots,
             self._take_snapshots,
             may_postpone=may_postpone_pauses(program),
+            keeps_gaps=not program.algorithm.synchronous,
         )
 
         # The fork server preloads the modules that define the algorithm, the problem and their base classes.

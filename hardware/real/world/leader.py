@@ -111,6 +111,7 @@ class _Leader:
             has_more=lambda: store.has(HELD),
             hand_over=lambda: self._collect_snapshots(crew.timeout_s / 2, self._must_end_pause),
             may_postpone=may_postpone_pauses(program),
+            keeps_gaps=not program.algorithm.synchronous,
         )
         self._program = program
         self._failures: list[Failed] = []
