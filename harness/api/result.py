@@ -64,7 +64,7 @@ class Result:
         self.summary = record.summary()
         self.history = record.rows()
         self.config: dict[str, Any] = record.manifest().get("config", {})
-        self._config_dir = config_dir and str(Path(config_dir).absolute())
+        self._config_dir = str(Path(config_dir).absolute()) if config_dir else None
         self._is_trusted = trust or bool(config_dir)
         self._arguments = arguments  # the caller's own command line, which has the secrets that the record lacks
         self._kept_alive = keeps_alive  # an object whose temporary folder is deleted once nothing refers to it

@@ -40,7 +40,7 @@ def hide_secrets_(node: Any, key: str = "") -> None:
     content = node._content if isinstance(node, DictConfig | ListConfig) else None  # indexing would take milliseconds
     if isinstance(content, dict):
         for name, child in content.items():
-            hide_secrets_(child, f"{key}.{name}")
+            hide_secrets_(child, f"{key}.{name!s}")
     elif isinstance(content, list):
         for child in content:
             hide_secrets_(child, key)

@@ -146,7 +146,7 @@ class Encoder:
         self._visited.add(id(value))
         if isinstance(value, dict):
             keys = self._convert_items(value, range(len(value)), (*path, "keys()"))
-            tree = [base, keys, self._convert_items(value.values(), value, path)]
+            tree: list[Any] = [base, keys, self._convert_items(value.values(), value, path)]
         else:
             tree = [base, getattr(value, "maxlen", None), self._convert_items(value, range(len(value)), path)]
         self._visited.remove(id(value))
