@@ -164,6 +164,8 @@ def _read_hardware(manifest: Mapping[str, Any]) -> dict[str, Any]:
         values[f"measured.{key}"] = _make_hashable((config.get("measured") or {}).get(key) or UNSET)
     for name in SCALED:
         values.pop(name, None)
+    # The local memory that one worker has by default must not take it off its machine's curve.
+    values |= {name: "interleave" for name in manifest.get("suited", ()) if name.endswith(".memory_policy")}
     if "calibration" in manifest:  # a label shows the calibration's id, and not the dozens of settings that it gives
         calibrated = manifest["calibration"]["settings"]
         values = {name: value for name, value in values.items() if name.rpartition(".")[0] not in calibrated}
