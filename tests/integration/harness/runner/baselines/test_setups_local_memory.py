@@ -11,7 +11,7 @@ from harness.runner.baselines.setups import keep_one_worker, make_baseline, make
 
 SHORT = ("problem.synthetic_samples=4000", "budget.epochs=1", "budget.observations=1", "target.loss=null")
 REPLICAS = ("algorithm=hogwild", "hardware.num_workers=2", "algorithm.sharing=replica_per_node")
-LOCAL = "hardware.memory.memory_policy=first_touch"
+INTERLEAVED = "hardware.memory.memory_policy=interleave"
 
 
 def train(folder, *settings):
@@ -33,10 +33,10 @@ def test_one_worker_stops_interleaving_and_keeps_a_binding(derive, policy, deriv
 
 @pytest.mark.slow
 def test_a_speedup_is_over_local_sgd_although_an_interleaved_run_is_stored(tmp_path):
-    interleaved = train(tmp_path, "algorithm=sgd", "hardware=sim_numa2")
+    interleaved = train(tmp_path, "algorithm=sgd", "hardware=sim_numa2", INTERLEAVED)
     assert interleaved["speedup/throughput"] == 1 and not (tmp_path / "baselines").exists()  # it is its own baseline
     run = train(tmp_path, *REPLICAS, "hardware=sim_numa2")
-    local = train(tmp_path / "local", "algorithm=sgd", "hardware=sim_numa2", LOCAL)
+    local = train(tmp_path / "local", "algorithm=sgd", "hardware=sim_numa2")
     assert local["perf/samples_per_s"] > interleaved["perf/samples_per_s"]
     assert run["speedup/throughput"] == pytest.approx(run["perf/samples_per_s"] / local["perf/samples_per_s"])
 
@@ -44,7 +44,7 @@ def test_a_speedup_is_over_local_sgd_although_an_interleaved_run_is_stored(tmp_p
 def test_a_table_prefers_a_local_baseline_to_an_interleaved_one_with_more_seeds(tmp_path):
     settings = ("hardware=sim_numa2", "target.loss=0.68")
     for seed in (0, 1):
-        train(tmp_path, "algorithm=sgd", *settings, f"seed={seed}")
+        train(tmp_path, "algorithm=sgd", *settings, INTERLEAVED, f"seed={seed}")
     run = train(tmp_path, *REPLICAS, *settings)
     table = twinclock.compare(tmp_path).to_dataframe().set_index("option.algorithm")
     assert table["simulated_throughput_speedup"]["hogwild"] == pytest.approx(run["speedup/throughput"])
