@@ -8,8 +8,8 @@ Each worker updates its own buffers. `ddp` also broadcasts those of rank 0 befor
 the server's with the model. Workers on a shared model, or with asynchronous servers, update one copy of BatchNorm's
 statistics (algorithms/parts/step/statistics.py).
 
-Only *statistics*, whose names begin with `running_`, are ever averaged. Every other buffer comes from one replica,
-since a mean may be no valid value: that of spectral norm's unit vectors, which have either sign, can be zero.
+Only *statistics*, whose names have one of `STATISTIC_WORDS`, are ever averaged. Every other buffer comes from one
+replica, since a mean may be no valid value: that of spectral norm's unit vectors, which have either sign, can be zero.
 
     under                               the evaluated model has the statistics
     synchronous data parallelism        of rank 0; of all workers, weighted by their shards' sizes, if their data differ
@@ -20,6 +20,7 @@ since a mean may be no valid value: that of spectral norm's unit vectors, which 
     elastic_averaging, async_diloco     of a moving average, at the rate of the centre's parameters or of 1 / replicas
 """
 
+import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import reduce
@@ -31,6 +32,7 @@ from torch import nn
 from harness.state.attribute_values import SUFFIX, load_attribute_
 
 Buffers = Mapping[str, torch.Tensor]  # keyed by the buffer's name in the model
+STATISTIC_WORDS = frozenset({"running", "moving", "ema", "mean", "var", "variance", "std"})
 
 
 class ChangedBuffers:
@@ -126,8 +128,8 @@ def dtype_for(present: torch.Tensor, value: torch.Tensor) -> torch.dtype:
 
 
 def is_statistic(name: str, buffer: torch.Tensor) -> bool:
-    """Return whether a buffer is a running average over batches, which torch's layers show by its name."""
-    return name.rpartition(".")[2].startswith("running_") and buffer.is_floating_point()
+    """Return whether a buffer is an average over batches, as a word of its name shows."""
+    return buffer.is_floating_point() and not STATISTIC_WORDS.isdisjoint(name.rpartition(".")[2].lower().split("_"))
 
 
 def joined_buffers(
@@ -148,7 +150,7 @@ def joined_buffers(
 def pool_buffers(of_workers: Sequence[Buffers], weights: Sequence[float]) -> dict[str, torch.Tensor]:
     """Return the weighted mean of each statistic, and every other buffer from the first worker that has it.
 
-    A `running_var` becomes the variance of all workers' samples together, so it includes the spread of their means.
+    A variance with a mean beside it becomes that of all workers' samples together, with the spread of their means.
 
     >>> workers = [{"running_mean": torch.tensor(mean), "running_var": torch.tensor(1.0)} for mean in (0.0, 4.0)]
     >>> pool_buffers(workers, [3, 1])
@@ -162,8 +164,8 @@ def pool_buffers(of_workers: Sequence[Buffers], weights: Sequence[float]) -> dic
         total = sum(weights[rank] for rank in ranks)
         fractions = [weights[rank] / total for rank in ranks]
         average = _average([of_workers[rank][name] for rank in ranks], fractions)
-        if name.endswith("running_var"):
-            mean_name = f"{name.removesuffix('var')}mean"
+        mean_name = re.sub(r"(?<![a-z])var(iance)?$", "mean", name)
+        if mean_name != name:
             means = [of_workers[rank][mean_name] for rank in ranks if mean_name in of_workers[rank]]
             if [mean.shape for mean in means] == [first.shape] * len(ranks):
                 centre = _average(means, fractions)

@@ -26,7 +26,7 @@ from harness.runner.defaults.keys import EPOCHS
 from harness.runner.defaults.rate import count_stale_updates
 from harness.runner.found_rates import FoundRates
 from harness.runner.rates.kept import search_once
-from harness.runner.rates.trials import NoTrials, Trials
+from harness.runner.rates.trials import NoTrials, SearchFailed, Trials
 from harness.runner.setup import Setup
 from harness.target import Target
 from harness.terminal.progress import Progress
@@ -192,14 +192,19 @@ def _race(
 
 
 def _try_briefly(trials: Trials, label: str, target: Target, rate: float) -> RaceWinner:
-    """Return a safe rate from a few short trials; `rate` itself if no machine can run them."""
+    """Return a safe rate from a few short trials that begin at `rate`.
+
+    Raises:
+        SearchFailed: if no machine can run them.
+    """
     setup = trials.setup
     step_epochs = compute_step_epochs(setup)
     epochs = min(_count_short_steps(setup) * step_epochs, max(BRIEF_FRAC * setup.epochs, size.FEW_STEPS * step_epochs))
     search = climb_rates("", target, [point_of(rate)], min(epochs, setup.epochs), COARSE, BRIEF_TRIALS)
-    with suppress(NoTrials):
-        rate = trials.run_briefly(search, label).rate / BRIEF_MARGIN
-    return RaceWinner(rate, is_brief=True)
+    try:
+        return RaceWinner(trials.run_briefly(search, label).rate / BRIEF_MARGIN, is_brief=True)
+    except NoTrials:
+        raise SearchFailed("they need the run's hardware, where a launcher starts only one program") from None
 
 
 def _count_short_steps(setup: Setup) -> int:

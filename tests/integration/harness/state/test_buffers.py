@@ -119,3 +119,11 @@ def test_statistics_are_pooled_and_unit_vectors_come_from_one_replica(way):
     torch.testing.assert_close(model[0].running_mean, inputs.mean(0))
     torch.testing.assert_close(model[0].running_var, inputs.var(0), rtol=1 / 5000, atol=0)  # Bessel's correction
     torch.testing.assert_close(list(model[1].buffers()), list(replicas[0][1].buffers()), rtol=0, atol=0)
+
+
+@pytest.mark.parametrize(("mean", "variance"), [("moving_mean", "moving_variance"), ("mean", "var")])
+def test_the_statistics_of_a_users_layer_are_pooled_too(mean, variance):
+    values = torch.tensor([[-1.0, 1.0], [7.0, 9.0]])
+    of_workers = [{mean: row.mean(), variance: row.var(correction=0), "queue": row} for row in values]
+    expected = {mean: values.mean(), variance: values.var(correction=0), "queue": values[0]}
+    torch.testing.assert_close(joined_buffers(of_workers, are_replicas=True), expected)

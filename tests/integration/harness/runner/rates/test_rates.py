@@ -289,6 +289,13 @@ def test_a_baseline_has_the_optimizer_of_its_run(build):
     assert make_baseline(run).algorithm.optimizer == run.algorithm.optimizer
 
 
+def test_a_rate_that_no_machine_can_try_is_not_called_searched(build, monkeypatch):
+    monkeypatch.setattr(trials.Trials, "_machines", [])  # as for a large model under torchrun
+    run = build(f"algorithm=all_reduce {CLUSTER} hardware.num_workers=2 weights.large_bytes=1")
+    with pytest.raises(trials.SearchFailed, match="launcher"):
+        RunSearch(run, Progress(Terminal())).find_rates(run.settings.target)
+
+
 def test_a_first_step_that_compiles_does_not_make_a_model_slow(build, monkeypatch):
     paced = []
 
