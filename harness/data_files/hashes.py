@@ -7,11 +7,13 @@ from contextlib import suppress
 from pathlib import Path
 
 from harness.data_files.cache_folder import cache
+from harness.data_files.phases import report_phase
 from harness.environment.claims import claim
 from harness.environment.whole_files import replace_text
 
 SETTLED_S = 2.0  # a file changed more recently may change again with the same time stamp
 _LEAST_BYTES = 1 << 20  # a smaller file is hashed in a millisecond
+_LONG_BYTES = 1 << 30  # a larger file takes seconds
 _DIGITS = 64
 
 
@@ -29,7 +31,8 @@ def hash_file(path: str) -> str:
         with suppress(OSError, ValueError):  # the cache has no entry, or a damaged one
             if len(kept := entry.read_text("ascii")) == _DIGITS:
                 return kept
-        digits = _read_and_hash(path)
+        with report_phase(f"hashing {Path(path).name}, once", is_long=status.st_size >= _LONG_BYTES):
+            digits = _read_and_hash(path)
         if _locate_entry(path) == entry:  # the file has not changed meanwhile
             with suppress(OSError):  # without disk space or permission, the file is read again next time
                 entry.parent.mkdir(parents=True, exist_ok=True)

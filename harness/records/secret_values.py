@@ -20,49 +20,69 @@ _VARIABLE = re.compile(rf"{PREFIX}[0-9A-F]{{8}}")
 _REFERENCE = re.compile(
     rf"(?P<number>\$\{{oc\.decode:)?\$\\?\{{oc\.env\\?:(?P<name>{_VARIABLE.pattern})\\?\}}(?(1)\}})"
 )
-_SECRET_KEY = re.compile(
-    r"(?:.*_)?(?:password|passwd|passphrase|secret|apikey|auth|authorization|credentials?"
+_SECRET_KEY = re.compile(  # any value of these keys is a secret
+    r"(?:.*_)?(?:password|passwd|pwd|db_pass|passphrase|secret|apikey|(?:access|auth|api)token|authorization"
     r"|(?:api|access|secret|private|account|auth|license|encryption|subscription|wandb|openai)_key)"
 )
+_LOGIN_KEY = re.compile(r"(?:.*_)?(?:auth|credentials?)")  # these and tokens are secrets, unless they are plain words
+_PLAIN_WORD = re.compile(r"\D{1,11}|<.*>|\[.*\]")  # such as cls, none, <s> or [MASK]
+_OTHER_KEY = re.compile(r"(?:.*_)?key")  # it may name a column, so it is a secret only if its value looks random
+_RANDOM = re.compile(r"(?=[a-z]*[A-Z\d])[A-Za-z\d]{20}")
 _TOKEN_KEY = re.compile(r"(?:(?P<kind>.*)_)?token")
 _OF_TOKENIZERS = re.compile(  # the words that make a key such as `pad_token` name a piece of text
     "pad|padding|bos|eos|sos|eot|eod|unk|unknown|oov|sep|separator|cls|class|mask|blank|start|begin|end|stop|special"
     "|image|video|audio|first|last|next|prefix|suffix|prompt|pooling|placeholder|null|space|newline|per"
 )
-_MARKUP = re.compile(r"<.*>|\[.*\]")  # a token of a tokenizer, such as <s> or [MASK]
 _INTERPOLATION = r"\$\{[^}]*\}"
 _IN_TEXT = (  # each pattern matches what precedes a secret, and then the secret
     re.compile(rf"(\w://(?:{_INTERPOLATION}|[^/\s:@$])*:)([^/\s]+)(?=@)"),  # the password of an address
     re.compile(r"(https?://)([\w-]{20,})(?=@)"),  # a token in the place of the user's name
 )
-_ASSIGNMENT = re.compile(r"(?<![\w-])([\w-]+)=([^\s&;,'\"$][^\s&;,'\"]*)")  # as in the query of an address
+# A key with a value, as in the query of an address or in a database's connection string.
+_ASSIGNMENT = re.compile(r"""(?<![\w-])([\w-]+)=('[^']+'|"[^"]+"|[^\s&;,'"$][^\s&;,'"]*)""")
 _SMALLEST_NUMBER = 1000  # a smaller one is a count or an index
 
 _values: dict[str, str] = {}  # the secrets that this process has met, by their variables
 
 
-@lru_cache(4096)
-def is_secret_key(key: str) -> bool:
-    """Return whether the last part of a dotted key names a secret.
+def is_secret(key: str, value: str) -> bool:
+    """Return whether the value of a dotted key is a secret.
 
-    >>> [*map(is_secret_key, ["problem.token", "HF_TOKEN", "apiKey", "db_password", "max_tokens", "pad_token", "key"])]
-    [True, True, True, True, False, False, False]
+    >>> [is_secret(key, "abc123") for key in ["problem.token", "apiKey", "max_tokens", "pad_token", "label_key"]]
+    [True, True, False, False, False]
+    >>> is_secret("password", "cat"), is_secret("readout_token", "cls"), is_secret("key", "0123456789abcdef" * 2)
+    (True, False, True)
     """
-    name = re.sub(r"(?<=[a-z])(?=[A-Z])|-", "_", key.rpartition(".")[2].lstrip("+-")).lower()
+    name = _spell_name(key)
+    if not _may_name_secret(key):
+        return False
+    if _SECRET_KEY.fullmatch(name):
+        return True
+    return bool(_RANDOM.search(value)) if _OTHER_KEY.fullmatch(name) else not _PLAIN_WORD.fullmatch(value)
+
+
+@lru_cache(4096)
+def _may_name_secret(key: str) -> bool:
+    name = _spell_name(key)
     if token := _TOKEN_KEY.fullmatch(name):
         return not any(map(_OF_TOKENIZERS.fullmatch, (token["kind"] or "").split("_")))
-    return _SECRET_KEY.fullmatch(name) is not None
+    return any(pattern.fullmatch(name) for pattern in (_SECRET_KEY, _LOGIN_KEY, _OTHER_KEY))
+
+
+@lru_cache(4096)
+def _spell_name(key: str) -> str:
+    """Return the last part of a dotted key in lower case, with underscores between its words."""
+    return re.sub(r"(?<=[a-z])(?=[A-Z])|-", "_", key.rpartition(".")[2].lstrip("+-")).lower()
 
 
 def hide_value(key: str, value: Any) -> Any:
     """Return a setting's value with a reference in place of each secret. The items of a list have the list's key."""
-    if type(value) is int and value >= _SMALLEST_NUMBER and is_secret_key(key) and not key.lower().endswith("token"):
+    if type(value) is int and value >= _SMALLEST_NUMBER and _SECRET_KEY.fullmatch(_spell_name(key)):
         return f"${{oc.decode:{_refer_to(str(value))}}}"
     if not isinstance(value, str) or value in ("", "???"):
         return value
-    if is_secret_key(key) and "${" not in value:
-        is_markup = key.lower().endswith("token") and _MARKUP.fullmatch(value)
-        return value if is_markup else _refer_to(value)
+    if is_secret(key, value) and "${" not in value:
+        return _refer_to(value)
     if "@" in value:
         for pattern in _IN_TEXT:
             value = pattern.sub(lambda match: match[0] if "${" in match[2] else match[1] + _refer_to(match[2]), value)
@@ -128,7 +148,7 @@ def _hide_assignment(match: re.Match[str]) -> str:
     if key.lower().rpartition("-")[2] in ("sig", "signature"):  # the address is signed
         return f"{key}={_refer_to(text)}"
     is_choice = text.lower() in ("true", "false", "null", "none")
-    return f"{key}={hide_value(key, text)}" if is_secret_key(key) and not is_choice else match[0]
+    return f"{key}={hide_value(key, text)}" if is_secret(key, text) and not is_choice else match[0]
 
 
 def may_have_secret(argument: str) -> bool:
@@ -136,7 +156,7 @@ def may_have_secret(argument: str) -> bool:
     if argument.startswith("-") or "=" not in argument:
         return False
     has_address = "//" in argument and ("@" in argument or "?" in argument)
-    return has_address or any(map(is_secret_key, re.findall(r"([\w-]+)\s*\\?[=:]", argument)))
+    return has_address or any(map(_may_name_secret, re.findall(r"([\w-]+)\s*\\?[=:]", argument)))
 
 
 def _hide_override(override: str) -> str:

@@ -18,7 +18,7 @@ def describe_ignored_settings(invocation: Invocation, refuses: bool) -> list[str
 
     Args:
         refuses: whether to raise a `UserError` instead. A further section in the user's own main file stays a note,
-            since the user's application may read it.
+            since the user's application may read it. So does a description.
     """
     if invocation.hydra.job.config_name is None:  # the caller has composed the configuration from unknown files
         return []
@@ -30,13 +30,13 @@ def describe_ignored_settings(invocation: Invocation, refuses: bool) -> list[str
     for number, file in enumerate(files):
         if file.is_ours:
             continue
-        unknown = {name for name in file.top_names if name not in used}
+        unknown = {name for name in file.top_names if name not in used and name not in file.anchoring_names}
         if file.package in PRESETS and unknown:
             mistakes.append(f"{file.place} has no effect: begin it with the line `# @package _global_`")
             continue
         for name in sorted(unknown):
             sentence = f"{file.place} sets {name}, which nothing reads: {_suggest_key(name)}"
-            if name in declared:
+            if name in declared or _is_description(name, file):
                 notes.append(sentence)
             elif not _is_read_by_any_option(name, invocation):
                 mistakes.append(sentence)
@@ -44,6 +44,12 @@ def describe_ignored_settings(invocation: Invocation, refuses: bool) -> list[str
     if mistakes and refuses:
         raise UserError(mistakes[0])
     return [*mistakes, *notes]
+
+
+def _is_description(name: str, file: MergedFile) -> bool:
+    """Return whether a top-level value is a text of several words, which no setting takes."""
+    value = file.values.get(name)
+    return isinstance(value, str) and " " in value.strip() and "${" not in value
 
 
 def _is_read_by_any_option(name: str, invocation: Invocation) -> bool:

@@ -1,5 +1,6 @@
 """Finds the settings that a user's files name, among all files that Hydra has merged for a run."""
 
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -31,6 +32,7 @@ class MergedFile:
         package: the dotted key under which its settings are merged; "" for the top.
         values: its values, by their dotted keys in the configuration.
         top_names: the keys at the top of the configuration under which it has values.
+        anchoring_names: those of them under which it defines a YAML anchor, such as `&rate`.
         groups: the dotted key of each group whose option it chooses.
         is_ours: whether it is in conf/.
     """
@@ -40,6 +42,7 @@ class MergedFile:
     package: str
     values: dict[str, Any]
     top_names: list[str]
+    anchoring_names: list[str]
     groups: list[str]
     is_ours: bool
 
@@ -92,15 +95,22 @@ def list_merged_files(invocation: Invocation) -> list[MergedFile]:
 def _describe_file(name: str, package: str, file: ConfigResult) -> MergedFile:
     scheme, _, folder = file.path.partition("://")
     content: Any = OmegaConf.to_container(file.config)
+    path = Path(folder, f"{name}.yaml")
     return MergedFile(
         name=name,
-        place=shown(Path(folder, f"{name}.yaml")) if scheme == "file" else f"the option {name}",
+        place=shown(path) if scheme == "file" else f"the option {name}",
         package=package,
         values=dict(list_values(content, package)),
         top_names=[package.partition(".")[0] or str(key) for key in content],
+        anchoring_names=_list_anchoring_names(path) if scheme == "file" and not package else [],
         groups=list(_list_groups(file.defaults_list or (), package)),
         is_ours=Path(folder).resolve() == CONF.resolve(),
     )
+
+
+def _list_anchoring_names(path: Path) -> list[str]:
+    sections = re.split(r"(?m)^(?=[\w.])", path.read_text("utf-8-sig", "replace"))  # each begins with a key at the top
+    return [section.partition(":")[0] for section in sections if re.search(r"(?m)^[^#\n]*\s&\w", section)]
 
 
 def list_values(node: Any, key: str) -> Iterator[tuple[str, Any]]:

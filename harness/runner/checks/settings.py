@@ -44,12 +44,12 @@ def list_replaced_defaults(setup: Setup) -> list[str]:
 
 
 def check_users_files(setup: Setup) -> list[str]:
-    """Refuse a new run if settings in the user's files have no effect. A run that has begun gets notes instead."""
+    """Refuse a new run if settings in the user's files have no effect. A resumed run or sweep gets notes instead."""
     invocation = setup.invocation
     if invocation.config is None:
         return []
     is_resumed = invocation.has_directory and has_run(invocation.directory)
-    return describe_ignored_settings(invocation, refuses=not is_resumed)
+    return describe_ignored_settings(invocation, refuses=not is_resumed and invocation.sibling is None)
 
 
 def check_torch(setup: Setup) -> list[str]:

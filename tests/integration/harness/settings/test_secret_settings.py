@@ -10,6 +10,7 @@ from commands import command
 
 import twinclock
 from harness.records.record import Record
+from harness.records.secret_values import hide_arguments, hide_value, reveal_secrets
 
 MODULE = """
 import torch
@@ -61,6 +62,25 @@ def list_leaks():
         if b"made-up" in content or "made-up" in str(path):
             leaks.append(path)
     return leaks
+
+
+@pytest.mark.parametrize(
+    ("key", "text", "secret"),
+    [
+        ("storage_options.key", "{}", "MADEUP0123456789MADE"),
+        ("url", "https://host.invalid/rows?key={}&page=2", "0123456789abcdef0123456789abcdef"),
+        ("dsn", "Server=x;Uid=me;Pwd={};", "made-up"),
+        ("dsn", "user=me password='{}'", "made up"),
+    ],
+)
+def test_other_spellings_of_credentials_are_hidden(key, text, secret):
+    hidden = hide_value(key, text.format(secret))
+    assert secret not in hidden and reveal_secrets(hidden) == text.format(secret)
+
+
+@pytest.mark.parametrize("setting", ["readout_token=cls", "token=char", "auth=none", "label_key=fine_label_name_v2"])
+def test_a_plain_word_is_no_secret(setting):
+    assert hide_arguments([f"+problem.model.{setting}"]) == [f"+problem.model.{setting}"]
 
 
 def test_a_run_and_its_baseline_record_no_secret():

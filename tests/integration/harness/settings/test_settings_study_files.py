@@ -81,6 +81,13 @@ def test_a_misspelt_section_of_a_preset_is_refused_and_a_value_for_another_optio
     assert describe() == []
 
 
+def test_a_preset_may_have_anchors_and_a_description(compose):
+    anchors = "rate: &rate 0.05\ncommon:\n  size: &size 8\nalgorithm: {learning_rate: *rate, batch_size: *size}\n"
+    compose({"experiment/mine.yaml": GLOBAL + anchors + "description: my first try"}, "experiment=mine")
+    [note] = describe()
+    assert "sets description" in note
+
+
 def test_settings_that_reach_nothing_refuse_a_new_run_and_give_a_resumed_one_notes(compose):
     files = {
         "experiment/mine.yaml": GLOBAL + "budgt: {epochs: 2}\nbudget.steps: 3\nwidth: 4\nseed: ${width}",
