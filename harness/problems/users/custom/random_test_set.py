@@ -1,7 +1,8 @@
 """Tests whether the test set is the same each time it is read, and keeps a random `collate_fn` away from it.
 
 The test samples are then stacked, as without a `collate_fn`. That is right only if the function does nothing but
-augment. So the stacked batch must have the shapes and the scale of the function's, and the loss must take it.
+augment. So the function's inputs must scatter around the stacked ones, element by element, its targets must be the
+stacked ones or mixtures of them, and the loss must take the stacked batch.
 """
 
 import warnings
@@ -30,6 +31,8 @@ _SAMPLES = 4  # the size of the batch that is tried; its samples are spread even
 _TRIES = 16  # an augmentation may apply only to some batches
 _SHIFT = 0.3  # the mean of stacked values may lie this many standard deviations outside those of augmented batches
 _SPREAD = 1.25  # and their standard deviation may be off by this factor
+_REACH = 4  # stacked elements may lie this many of the tries' standard deviations from their mean over the tries
+_CORRELATION = 0.5  # the least correlation of stacked inputs with that mean, unless noise explains the difference
 
 
 class Randomness(NamedTuple):
@@ -75,13 +78,35 @@ def _can_stack(problem: Supervised, batches: Batches, samples: list[Any], indice
         for seed in range(_TRIES):
             with forked_generators(seed):
                 augmented.append(batches.collate(list(map(copied, samples)), indices))
-        inputs = [batch[:2] for batch in augmented if _have_one_form(batch[:2], stacked[:2])]
-        targets = [batch[2] for batch in augmented if _have_one_form(batch[2], stacked[2])]  # MixUp's have another
-        if tree_structure(stacked[2]) not in [tree_structure(batch[2]) for batch in augmented]:
-            return False  # a loss that unpacks its targets would take single labels for their parts
-        is_alike = bool(inputs) and _have_one_scale(stacked[:2], inputs) and _have_one_scale(stacked[2], targets)
-        return is_alike and _can_compute_loss(problem, replace(batches, collate_fn=None))
+        return _only_augments(stacked, augmented) and _can_compute_loss(problem, replace(batches, collate_fn=None))
     return False
+
+
+def _only_augments(stacked: Any, augmented: Sequence[Any]) -> bool:
+    """Return whether some tries of a `collate_fn` differ from the stacked batch only by augmentation."""
+    for target in find_tensors(stacked[2]):
+        if any(_are_equal(target, plain) for plain in find_tensors(stacked[:2])):
+            return False  # the task may be to undo the noise, and stacked inputs would give the answer away
+    if any(_are_equal(batch, stacked) for batch in augmented):
+        return True
+    inputs = [batch[:2] for batch in augmented if _have_one_form(batch[:2], stacked[:2])]
+    # A loss that unpacks its targets would take single labels for their parts.
+    targets = [batch[2] for batch in augmented if tree_structure(batch[2]) == tree_structure(stacked[2])]
+    if not inputs or not targets:
+        return False
+    for plain, *tries in zip(find_tensors(stacked[:2]), *map(find_tensors, inputs), strict=True):
+        if plain.numel() and not (_have_one_scale(plain, tries) and _follows_tries(plain, tries)):
+            return False
+    for plain, *tries in zip(find_tensors(stacked[2]), *map(find_tensors, targets), strict=True):
+        if plain.numel() and not _are_mixtures(plain, tries):
+            return False
+    return True
+
+
+def _are_equal(first: Any, second: Any) -> bool:
+    if not _have_one_form(first, second):
+        return False
+    return all(map(torch.equal, find_tensors(first), find_tensors(second), strict=True))
 
 
 def _have_one_form(first: Any, second: Any) -> bool:
@@ -89,21 +114,52 @@ def _have_one_form(first: Any, second: Any) -> bool:
     return forms[0] == forms[1] and tree_structure(first) == tree_structure(second)
 
 
-def _have_one_scale(stacked: Any, augmented: Sequence[Any]) -> bool:
-    """Return whether augmentation explains how some batches differ from the stacked one, and no normalisation does."""
-    for plain, *tries in zip(find_tensors(stacked), *map(find_tensors, augmented), strict=True):
-        if not tries or plain.numel() == 0:
-            continue
-        values = plain.double().flatten()
-        rows = torch.stack(tries).double().flatten(1)  # (tries, values)
-        means = rows.mean(1)
-        spreads = rows.std(1, correction=0)
-        margin = _SHIFT * spreads.max() + 1e-6 * means.abs().max()
-        is_centred = means.min() - margin <= values.mean() <= means.max() + margin
-        least_spread = min(spreads.min(), rows.mean(0).std(correction=0))  # the mean of the tries has little noise
-        if not (is_centred and least_spread / _SPREAD <= values.std(correction=0) <= spreads.max() * _SPREAD):
+def _flatten(plain: torch.Tensor, tries: Sequence[torch.Tensor]) -> tuple[torch.Tensor, torch.Tensor]:
+    """Return the stacked values, shape (values,), and those of the tries, shape (tries, values)."""
+    return plain.double().flatten(), torch.stack([made.double().flatten() for made in tries])
+
+
+def _have_one_scale(plain: torch.Tensor, tries: Sequence[torch.Tensor]) -> bool:
+    """Return whether chance explains how the tries differ from a stacked tensor, and no fixed transform does."""
+    values, rows = _flatten(plain, tries)
+    means = rows.mean(1)
+    spreads = rows.std(1, correction=0)
+    margin = _SHIFT * spreads.max() + 1e-6 * means.abs().max()
+    is_centred = means.min() - margin <= values.mean() <= means.max() + margin
+    least_spread = min(spreads.min(), rows.mean(0).std(correction=0))  # the mean of the tries has little noise
+    has_spread = least_spread / _SPREAD <= values.std(correction=0) <= spreads.max() * _SPREAD
+    return bool(is_centred and has_spread) and _is_near_mean(values, rows, _REACH**2)
+
+
+def _is_near_mean(values: torch.Tensor, rows: torch.Tensor, variances: float) -> bool:
+    """Return whether the squared distance of values from the rows' mean is at most this many of the rows' variances."""
+    rounding = 1e-12 * values.square().sum()
+    return bool((rows.mean(0) - values).square().sum() <= variances * rows.var(0, correction=0).sum() + rounding)
+
+
+def _follows_tries(plain: torch.Tensor, tries: Sequence[torch.Tensor]) -> bool:
+    """Return whether the mean of the tries is a stacked input apart from noise, or is correlated with it."""
+    values, rows = _flatten(plain, tries)
+    if _is_near_mean(values, rows, 2 / len(rows)):  # twice what noise leaves in a mean
+        return True
+    return bool(torch.corrcoef(torch.stack([values, rows.mean(0)]))[0, 1] >= _CORRELATION)
+
+
+def _are_mixtures(plain: torch.Tensor, tries: Sequence[torch.Tensor]) -> bool:
+    """Return whether the targets of all tries are the stacked ones, or mixtures of those of several samples."""
+    for made in tries:
+        if not made.is_floating_point():
+            is_mixture = torch.equal(made, plain)
+        elif made.shape == plain.shape:
+            values = plain.double()
+            rounding = 1e-6 * values.abs().max()
+            is_mixture = bool(((values.amin(0) - rounding <= made) & (made <= values.amax(0) + rounding)).all())
+        else:  # MixUp turns labels into probabilities, and may smooth them
+            is_mixture = made.dim() == plain.dim() + 1 and bool(torch.isin(made.argmax(1), plain).all())
+        if not is_mixture:
             return False
-    return True
+    alike = [made for made in tries if made.shape == plain.shape]
+    return not alike or _have_one_scale(plain, alike)
 
 
 def _can_compute_loss(problem: Supervised, batches: Batches) -> bool:

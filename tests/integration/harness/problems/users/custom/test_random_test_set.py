@@ -7,10 +7,11 @@ import torch
 from own_losses import CLASSES, problem_of
 from own_models import checked
 from torch import nn
-from torch.nn.functional import cross_entropy, one_hot
+from torch.nn.functional import cross_entropy, mse_loss, one_hot
 from torch.utils.data import TensorDataset, default_collate
 
 from harness.errors import UserError
+from harness.problems.users.custom.random_test_set import find_test_randomness
 from harness.runner.evaluation.code_caveats import list_code_caveats
 
 FEATURES = torch.randn(48, CLASSES, dtype=torch.float64, generator=torch.Generator().manual_seed(0))
@@ -53,7 +54,47 @@ def crop(samples: list) -> tuple[torch.Tensor, torch.Tensor]:
     return features.roll(int(torch.randint(CLASSES, ())), 1)[:, 1:], labels
 
 
-@pytest.mark.parametrize("collate_fn", ["scale_too", "shift_too", "crop"])
+def reorder_too(samples: list) -> tuple[torch.Tensor, torch.Tensor]:
+    features, labels = default_collate(samples)
+    return features.roll(1, 1) + 0.1 * torch.randn_like(features), labels
+
+
+def relabel_too(samples: list) -> tuple[torch.Tensor, torch.Tensor]:
+    features, labels = add_noise(samples)
+    return features, CLASSES - 1 - labels
+
+
+def diffuse(samples: list) -> tuple[torch.Tensor, torch.Tensor]:
+    features, _ = default_collate(samples)
+    noise = torch.randn_like(features)
+    return 0.8 * features + 0.6 * noise, noise
+
+
+def mix_up(samples: list) -> tuple[torch.Tensor, torch.Tensor]:
+    features, labels = default_collate(samples)
+    targets = one_hot(labels, CLASSES).double() * 0.9 + 0.1 / CLASSES
+    share = torch.rand(()).item()
+    return features.lerp(features.roll(1, 0), share), targets.lerp(targets.roll(1, 0), share)
+
+
+def mix_values(samples: list) -> tuple[torch.Tensor, torch.Tensor]:
+    features, targets = default_collate(samples)
+    share = torch.rand(()).item()
+    return features.lerp(features.flip(0), share), targets.lerp(targets.flip(0), share)
+
+
+@pytest.mark.parametrize(
+    ("collate_fn", "targets", "stacks"),
+    [("mix_values", FEATURES.flip(1), True), ("diffuse", FEATURES.flip(1), False), ("add_noise", FEATURES, False)],
+)
+def test_a_collate_fn_that_makes_the_task_is_not_replaced(collate_fn: str, targets: torch.Tensor, stacks: bool) -> None:
+    model = nn.Linear(CLASSES, CLASSES).double()
+    problem = problem_of(model, TensorDataset(FEATURES, targets), mse_loss, collate_fn=f"{__name__}.{collate_fn}")
+    randomness = find_test_randomness(replace(problem, test_dataset=problem.dataset))
+    assert randomness == (("", True) if stacks else ("collate_fn", False))
+
+
+@pytest.mark.parametrize("collate_fn", ["scale_too", "shift_too", "crop", "reorder_too", "relabel_too"])
 def test_a_random_collate_fn_that_also_prepares_the_samples_needs_one_for_the_test_set(collate_fn: str) -> None:
     model = nn.Linear(CLASSES - (collate_fn == "crop"), CLASSES).double()
     problem = problem_of(model, TensorDataset(FEATURES, LABELS), cross_entropy, collate_fn=f"{__name__}.{collate_fn}")
@@ -63,7 +104,7 @@ def test_a_random_collate_fn_that_also_prepares_the_samples_needs_one_for_the_te
     checked(replace(problem, test_collate_fn=problem.collate_fn), "algorithm=all_reduce")
 
 
-@pytest.mark.parametrize("collate_fn", ["mix_sometimes", "add_noise"])
+@pytest.mark.parametrize("collate_fn", ["mix_sometimes", "mix_up", "add_noise"])
 def test_test_samples_are_stacked_in_place_of_a_random_collate_fn(collate_fn: str) -> None:
     model = nn.Linear(CLASSES, CLASSES).double()
     problem = problem_of(model, TensorDataset(FEATURES, LABELS), cross_entropy, collate_fn=f"{__name__}.{collate_fn}")
