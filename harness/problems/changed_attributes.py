@@ -9,6 +9,7 @@ but it is not tested, since no check may follow the training in train mode.
 import itertools
 import math
 import warnings
+from collections import deque
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
@@ -19,7 +20,13 @@ from torch import nn
 from harness.environment.torch_private import tree_leaves
 from harness.errors import guard_optional_check
 from harness.problems.base import Problem
-from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples, get_dry_run_results
+from harness.problems.dry_runs import (
+    cached_on_problem,
+    dry_run_model,
+    first_samples,
+    get_dry_run_results,
+    throw_away_model,
+)
 from harness.state.attribute_values import Encoder, Path, list_registered
 from harness.state.attributes import Attribute, AttributeRoles, has_extra_state
 from harness.state.buffers import checksum, kept_buffers
@@ -32,6 +39,7 @@ from harness.state.random_streams import forked_generators
 _MODEL_PATH = "model"
 _PASSES = 2
 _BATCH_SIZE = 2
+_FURTHER_PASSES = 4  # an object that cannot be restored is watched for this many passes
 _TRIED = 12  # this many attributes are restored one by one, and the others at once
 _HASHED_ELEMENTS = 2**14  # hashing a vocabulary or a frozen network would take seconds
 
@@ -97,6 +105,7 @@ class _DryRun:
         self.of_model = _Attributes(self.modules, tensors_too=False)
         self.of_loss = _Attributes(list_owners(loss, LOSS_PATH), tensors_too=True)
         self.parts: list[dict[Attribute, dict[Path, _Part]]] = []  # before the first pass, and after each
+        self.sizes: list[dict[Attribute, int]] = []  # `Encoder.size`, at the same times
 
     @contextmanager
     def train(self, takes_readings: bool = False) -> Iterator[tuple[KeptAttributes, KeptAttributes]]:
@@ -108,7 +117,7 @@ class _DryRun:
                 if takes_readings:
                     self.of_model.take_reading()
                     self.of_loss.take_reading()
-                    self.parts.append(self._find_parts())
+                    self._read_contents()
             yield initial_model, initial_loss
 
     def enter_eval_mode(self) -> None:
@@ -135,19 +144,46 @@ class _DryRun:
             except Exception:  # the user's code may raise anything
                 return math.nan
 
-    def is_needed(self, attributes: Collection[Attribute], is_training: bool) -> bool:
-        """Return whether the next loss moves if these attributes of the trained model get their initial values."""
+    def is_needed(self, attributes: Collection[Attribute], is_training: bool, if_noisy: bool = False) -> bool:
+        """Return whether the next loss moves if these attributes of the trained model get their initial values.
+
+        Args:
+            if_noisy: the answer if the code has noise of its own.
+        """
         if not attributes:
             return False
         with self.train() as (initial_model, _):
             if not is_training:
                 self.enter_eval_mode()
             trained = self.compute_loss()
-            if not _are_close(trained, self.compute_loss()):  # the code has noise of its own
-                return False
+            if not _are_close(trained, self.compute_loss()):
+                return if_noisy
             for attribute in attributes:
                 initial_model.restore(*attribute)
             return not _are_close(trained, self.compute_loss())
+
+    def needs_objects(self, attributes: Collection[Attribute]) -> bool:
+        """Return whether the next training losses move if these attributes are those of a new model, as in a resume.
+
+        Unlike `is_needed`, this also works for an object that cannot be restored, such as an iterator.
+        """
+        if not attributes:
+            return False
+        with self.train():
+            trained = [self.compute_loss() for _ in range(_FURTHER_PASSES)]
+            resumed = self._compute_resumed_losses(attributes)
+            repeated = self._compute_resumed_losses(attributes)
+        is_repeatable = all(map(_are_close, resumed, repeated, strict=True))
+        return is_repeatable and not all(map(_are_close, trained, resumed, strict=True))
+
+    def _compute_resumed_losses(self, attributes: Collection[Attribute]) -> list[float]:
+        device = next(self._model.parameters()).device
+        new_modules = list_owners(throw_away_model(self._problem, device, 0), _MODEL_PATH)
+        for path, name in attributes:
+            vars(self.modules[path]).pop(name, None)
+            if name in vars(new_modules[path]):
+                vars(self.modules[path])[name] = vars(new_modules[path])[name]
+        return [self.compute_loss() for _ in range(_FURTHER_PASSES)]
 
     def read_sizes(self, attribute: Attribute) -> list[Any]:
         """Return the shapes of the tensors in an attribute, or its value if that is an integer."""
@@ -166,17 +202,21 @@ class _DryRun:
             return [name for name in sizes if _follows_batch(sizes[name], self.read_sizes(name), larger)]
         return []
 
-    def _find_parts(self) -> dict[Attribute, dict[Path, _Part]]:
+    def _read_contents(self) -> None:
+        """Append the present state of the model's attributes to `parts` and `sizes`."""
         registered = list_registered(list(self._model.modules()))
         parts: dict[Attribute, dict[Path, _Part]] = {}
+        sizes = {}
         for path, module in self.modules.items():
             for name in locate_attributes(module, tensors_too=False):
                 encoder = Encoder(registered, has_activations=True, has_values=False)
                 encoder.dump(vars(module)[name])
+                sizes[path, name] = encoder.size
                 for place, value in (encoder.filled | encoder.kept).items():
                     fingerprint = _take_fingerprint(value, registered)
                     parts.setdefault((path, name), {})[place] = _Part(value, fingerprint, place in encoder.kept)
-        return parts
+        self.parts.append(parts)
+        self.sizes.append(sizes)
 
 
 def _classify(run: _DryRun) -> ChangedAttributes:
@@ -199,12 +239,12 @@ def _classify(run: _DryRun) -> ChangedAttributes:
     evaluated = [attribute for attribute in evaluated if attribute not in caches + of_batch]
     if not run.is_needed(activations, is_training=True):
         activations = [attribute for attribute in activations if attribute in evaluated]
-    # An object that each pass changes in place is state. One that a pass only stores may never be read again.
     unsaved = [attribute for attribute in lost if _is_changed_in_place(run, attribute)]
-    if not unsaved and run.is_needed(lost, is_training=True):
-        unsaved = lost
+    if not run.needs_objects(unsaved):
+        unsaved = lost if run.is_needed(lost, is_training=True) else []
+    logs = _list_logs(run, [attribute for attribute in changed if attribute not in evaluated + of_batch])
     missed = [attribute for attribute in evaluated if attribute in lost]
-    roles = AttributeRoles(*map(_make_relative, (changed, activations, caches, rebuilt, of_batch)))
+    roles = AttributeRoles(*map(_make_relative, (changed, activations, caches, rebuilt, of_batch, logs)))
     return ChangedAttributes(
         changed=_join(changed + run.of_loss.list_changed()),
         evaluated=_join(evaluated + evaluated_of_loss),
@@ -237,6 +277,22 @@ def _list_set_once(run: _DryRun, changed: Sequence[Attribute]) -> list[Attribute
     set_once = [attribute for attribute in changed if run.of_model.is_settled(attribute)]
     paths = {path for path, name in set_once if type(vars(run.modules[path])[name]) not in (bool, int, float)}
     return [(path, name) for path, name in set_once if path in paths]
+
+
+def _list_logs(run: _DryRun, attributes: Sequence[Attribute]) -> list[Attribute]:
+    """Return the attributes that have grown in every pass, if the loss in eval mode does not depend on them."""
+    logs = []
+    for path, name in attributes:
+        sizes = [reading.get((path, name), 0) for reading in run.sizes]
+        if not all(before < after for before, after in itertools.pairwise(sizes)):
+            continue
+        value = vars(run.modules[path]).get(name)
+        encoder = Encoder(list_registered(run.modules.values()), has_activations=True, has_values=False)
+        encoder.dump(value)
+        is_restored = encoder.size == sizes[0]  # a long container is not, so its effect cannot be tested
+        if is_restored and not (isinstance(value, deque) and value.maxlen):  # a queue may be read only once it is full
+            logs.append((path, name))
+    return [] if run.is_needed(logs, is_training=False, if_noisy=True) else logs
 
 
 def _list_lost_parts(run: _DryRun, attribute: Attribute) -> list[Path]:

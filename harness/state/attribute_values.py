@@ -10,6 +10,7 @@ that training has changed, and so reaches snapshots, checkpoints and saved weigh
 """
 
 import base64
+import itertools
 import json
 import random
 import zlib
@@ -54,6 +55,7 @@ class Encoder:
     Attributes:
         filled: the values that can only be loaded into an object of the same class.
         kept: the values that are not encoded, except those of `elsewhere`.
+        size: the number of items in the containers and helpers, and of elements in the tensors and arrays.
     """
 
     def __init__(self, elsewhere: Collection[int] = (), has_activations: bool = False, has_values: bool = True) -> None:
@@ -63,6 +65,7 @@ class Encoder:
         self._visited: set[int] = set()  # the ids of all helpers so far, and of the containers around the current value
         self.filled: dict[Path, Any] = {}
         self.kept: dict[Path, Any] = {}
+        self.size = 0
 
     def dump(self, value: Any) -> bytes:
         """Return the tree of a value as JSON."""
@@ -91,6 +94,7 @@ class Encoder:
             return self._convert_tensor(value, path)
         if (type(value) is np.ndarray or isinstance(value, np.generic)) and value.dtype.kind in "biufcSU":
             kind = "ndarray" if isinstance(value, np.ndarray) else "number"
+            self.size += value.size
             return [kind, value.dtype.str, value.shape, self._convert_bytes(value.tobytes())]
         if isinstance(value, torch.Generator):
             return ["torch.Generator", value.device.type, self._convert_bytes(value.get_state().numpy().tobytes())]
@@ -100,10 +104,10 @@ class Encoder:
             return ["RandomState", self._convert(value.get_state(legacy=False), path)]
         if type(value) is random.Random:
             return ["Random", self._convert(value.getstate(), path)]
-        if type(value) is torch.Size:
-            return ["Size", list(value)]
-        if isinstance(value, torch.dtype):
-            return ["dtype", str(value)]
+        if type(value) is itertools.count:
+            return _convert_count(value)
+        if isinstance(value, torch.Size | torch.dtype):
+            return ["Size", list(value)] if isinstance(value, torch.Size) else ["dtype", str(value)]
         if isinstance(value, Enum):
             self.filled[path] = value
             return ["enum", value.name]
@@ -117,6 +121,7 @@ class Encoder:
             return None
         if tensor.numel() and not tensor.untyped_storage().nbytes():  # its memory has been freed
             return ["kept"]
+        self.size += tensor.numel()
         # NumPy gets a copy, since a tensor that NumPy has seen can no longer be copied lazily (lazy_copies.py).
         values = torch.empty(tensor.numel(), dtype=tensor.dtype, device="cpu").copy_(tensor.detach().flatten())
         content = self._convert_bytes(values.view(torch.uint8).numpy().data if values.numel() else b"")
@@ -153,9 +158,17 @@ class Encoder:
         return tree
 
     def _convert_items(self, items: Collection[Any], keys: Collection[Any], path: Path) -> list[Any]:
+        self.size += len(items)
         if _SCALARS.issuperset(map(type, items)):  # a vocabulary would take long one by one
             return list(items)
         return [self._convert(item, (*path, key)) for key, item in zip(list(keys), list(items), strict=True)]
+
+
+def _convert_count(count: itertools.count) -> list[Any] | None:
+    """Return the tree of a count, whose state only its text shows; None unless it counts in integers or floats."""
+    with suppress(ValueError):
+        return ["count", json.loads(f"[{repr(count).removeprefix('count(').removesuffix(')')}]")]
+    return None
 
 
 def list_registered(modules: Collection[nn.Module]) -> set[int]:
@@ -238,7 +251,7 @@ def _decode(tree: Any, present: Any, device: torch.device) -> Any:
         case ["ndarray" | "number" as kind, dtype, shape, content]:
             array = np.frombuffer(base64.b64decode(content), dtype).reshape(shape).copy()
             return _decode_array(array, present) if kind == "ndarray" else array[()]
-        case ["torch.Generator" | "numpy.Generator" | "RandomState" | "Random", *_]:
+        case ["torch.Generator" | "numpy.Generator" | "RandomState" | "Random" | "count", *_]:
             return _decode_generator(tree, present, device)
         case ["Size" | "dtype" as kind, content]:
             return torch.Size(content) if kind == "Size" else _DTYPES[content]
@@ -278,6 +291,8 @@ def _decode_array(array: np.ndarray, present: Any) -> np.ndarray:
 
 def _decode_generator(tree: list[Any], present: Any, device: torch.device) -> Any:
     generator: Any
+    if tree[0] == "count":
+        return itertools.count(*tree[1])
     if tree[0] == "torch.Generator":
         new_device = torch.device("cpu") if tree[1] == "cpu" else device
         generator = present if isinstance(present, torch.Generator) else torch.Generator(new_device)

@@ -36,6 +36,7 @@ class AttributeRoles(NamedTuple):
             may cover only its own heads or positions.
         rebuilt: the caches that are never saved, since a part of them cannot be.
         of_batch: those that belong to the last batch, such as a hidden state. Only checkpoints have them.
+        logs: those that grow in every pass, and that evaluation does not need. Only checkpoints have them.
     """
 
     changed: tuple[Attribute, ...] = ()
@@ -43,6 +44,7 @@ class AttributeRoles(NamedTuple):
     caches: tuple[Attribute, ...] = ()
     rebuilt: tuple[Attribute, ...] = ()
     of_batch: tuple[Attribute, ...] = ()
+    logs: tuple[Attribute, ...] = ()
 
 
 class ModuleAttributes:
@@ -59,7 +61,7 @@ class ModuleAttributes:
         self._trained: list[nn.Module] = []  # keeps this rank's own modules alive
         self._is_evaluated = roles is not None
         self._roles = roles or AttributeRoles()
-        self._unevaluated = {*self._roles.of_batch, *(self._roles.caches if is_split else ())}
+        self._unevaluated = {*self._roles.of_batch, *self._roles.logs, *(self._roles.caches if is_split else ())}
         self._initial = self._read_versions()
 
     def begin_training(self, elsewhere: Collection[str] = ()) -> None:
@@ -82,7 +84,7 @@ class ModuleAttributes:
         """Return the attributes that an evaluated or a saved model needs, under their names among buffers."""
         if not self._is_evaluated:
             return {}
-        attributes = dict.fromkeys(self._list_changed())
+        attributes = dict.fromkeys(self._list_changed(self._unevaluated))
         for path, module in self._modules.items():
             attributes |= dict.fromkeys((path, name) for name in vars(module).get(LOADED, ()))
         wanted = [(path, name) for path, name in attributes if name != "training"]  # evaluation sets the mode itself
@@ -120,9 +122,9 @@ class ModuleAttributes:
             if path in state["extra"]:
                 module.set_extra_state(state["extra"][path])
 
-    def _list_changed(self) -> list[Attribute]:
+    def _list_changed(self, skipped: Collection[Attribute] = ()) -> list[Attribute]:
         changed = []
-        for attribute, version in self._read_versions().items():
+        for attribute, version in self._read_versions(skipped).items():
             if version != self._initial.get(attribute) and attribute not in self._roles.rebuilt:
                 changed.append(attribute)
         return changed
@@ -135,12 +137,14 @@ class ModuleAttributes:
             encoded[path, name] = encode_attribute(self._modules[path], name, encoder)
         return encoded
 
-    def _read_versions(self) -> dict[Attribute, object]:
+    def _read_versions(self, skipped: Collection[Attribute] = ()) -> dict[Attribute, object]:
         """Return a version for each attribute that can be saved: a value that changes when the attribute does."""
         registered = list_registered(list(self._modules.values()))
         versions: dict[Attribute, object] = {}
         with _disable_current_modes():
             for path, name, value in self._list_attributes():
+                if (path, name) in skipped:
+                    continue
                 if type(value) is torch.Tensor and value.layout != torch.strided and not value.requires_grad:
                     versions[path, name] = object()  # it has no checksum, so it always counts as changed
                     continue

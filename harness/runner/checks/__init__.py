@@ -6,6 +6,8 @@ returns its findings: notes of one line each and, if it adapts the run, the setu
 
 from collections.abc import Callable, Iterable, Sequence
 
+from harness.errors import UserError
+from harness.records.record import has_run
 from harness.runner.setup import Setup
 
 Findings = Sequence[str | Setup]
@@ -22,3 +24,10 @@ def apply_checks(setup: Setup, checks: Iterable[Check]) -> tuple[Setup, list[str
             else:
                 notes.append(finding)
     return setup, notes
+
+
+def refuse_new_run(setup: Setup, sentence: str) -> list[str]:
+    """Refuse a new run. A run that has begun, perhaps under a release without the check, gets a note instead."""
+    if not setup.invocation.has_directory or not has_run(setup.invocation.directory):
+        raise UserError(sentence)
+    return [sentence]

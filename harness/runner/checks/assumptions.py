@@ -19,6 +19,7 @@ from harness.problems.changed_attributes import find_changed_attributes
 from harness.problems.users.custom.eval_mode import try_eval_mode
 from harness.problems.users.custom.random_test_set import find_test_randomness
 from harness.problems.users.custom.supervised import Supervised
+from harness.runner.checks import refuse_new_run
 from harness.runner.evaluation.code_caveats import SAVE_STATE, describe_sharing, join_names, list_code_caveats
 from harness.runner.setup import Setup
 from harness.state.loss_state import LOSS_PATH
@@ -28,21 +29,22 @@ from harness.state.model_copies import NEW_MODEL
 def check_assumptions(setup: Setup) -> list[str]:
     """Refuse a model that cannot be trained or evaluated, and return the caveats that the run will have."""
     problem = setup.problem
+    notes = []
     if setup.hardware.kind != "real" or setup.hardware.joins_world:  # a rank shares this process
-        _check_shared_objects(setup)
+        notes += _check_shared_objects(setup)
     if isinstance(problem, Supervised) and type(problem).evaluate is Supervised.evaluate:
         refusal = try_eval_mode(problem).refusal
         if refusal:
             raise UserError(refusal)
-        if find_test_randomness(problem).setting == "collate_fn" and not problem._has_old_test_samples:
+        if find_test_randomness(problem).setting == "collate_fn":
             cause = "problem.collate_fn is random, and the test samples cannot simply be stacked in its place"
             fix = "set problem.test_collate_fn to a function that does not augment, or to the same one to test with it"
-            raise UserError(f"{cause}: {fix}")
-    _check_evaluated_attributes(setup)
-    return [caveat.text for caveat in list_code_caveats(problem)]
+            notes += refuse_new_run(setup, f"{cause}: {fix}")
+    notes += _check_evaluated_attributes(setup)
+    return notes + [caveat.text for caveat in list_code_caveats(problem)]
 
 
-def _check_shared_objects(setup: Setup) -> None:
+def _check_shared_objects(setup: Setup) -> list[str]:
     """Refuse a model or a loss with state that all its users in this process would share."""
     if sharing := describe_sharing(setup.problem):
         raise UserError(f"{sharing}, so training and evaluation would overwrite each other's weights: {NEW_MODEL}")
@@ -50,16 +52,20 @@ def _check_shared_objects(setup: Setup) -> None:
     changed = join_names([name for name in attributes.changed if name.startswith(LOSS_PATH)])
     if changed and attributes.is_loss_shared:
         cause = f"training changes {changed} in one object, which the baseline and all ranks would share"
-        raise UserError(f"{cause}: let problem.loss name its class")
+        return refuse_new_run(setup, f"{cause}: let problem.loss name its class")
+    return []
 
 
-def _check_evaluated_attributes(setup: Setup) -> None:
+def _check_evaluated_attributes(setup: Setup) -> list[str]:
     """Refuse a model whose outputs in eval mode depend on a trained attribute that its snapshots would lack."""
     attributes = find_changed_attributes(setup.problem)
     if missed := join_names([name for name in attributes.missed if not name.startswith(LOSS_PATH)]):
-        raise UserError(f"training changes {missed}, whose object the evaluated model cannot get: {SAVE_STATE}")
+        cause = f"training changes {missed}, which evaluation needs but which cannot be copied to the evaluated model"
+        return refuse_new_run(setup, f"{cause}: {SAVE_STATE}")
     evaluated = join_names([name for name in attributes.evaluated if not name.startswith(LOSS_PATH)])
     # The workers of a `ServerAlgorithm` take the snapshots. Other servers take them of a model that never runs.
     if evaluated and setup.algorithm.servers() and not isinstance(setup.algorithm, ServerAlgorithm):
         cause = f"the server of algorithm={setup.choices['algorithm']} gets only parameters and buffers"
-        raise UserError(f"training changes {evaluated}, but {cause}: keep that state in a tensor, with register_buffer")
+        fix = "keep that state in a tensor, with register_buffer"
+        return refuse_new_run(setup, f"training changes {evaluated}, but {cause}: {fix}")
+    return []

@@ -2,6 +2,7 @@
 
 from harness.errors import UserError
 from harness.problems.changed_attributes import find_changed_attributes
+from harness.runner.checks import refuse_new_run
 from harness.runner.evaluation.code_caveats import SAVE_STATE, join_names
 from harness.runner.setup import Setup
 
@@ -31,8 +32,8 @@ def check_checkpoint_settings(setup: Setup) -> list[str]:
     if reason := _explain_no_checkpoints(setup):
         raise UserError(f"{settings[0]} cannot be set, since {reason}")
     if unsaved := join_names(find_changed_attributes(setup.problem).unsaved):
-        cause = f"training changes {unsaved}, whose object a checkpoint cannot restore"
-        raise UserError(f"{settings[0]} cannot be set, since {cause}: {SAVE_STATE}")
+        cause = f"the checkpoints of {settings[0]} cannot save {unsaved}, which training changes and later steps need"
+        return refuse_new_run(setup, f"{cause}: {SAVE_STATE}")
     return []
 
 

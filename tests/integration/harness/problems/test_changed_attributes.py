@@ -1,5 +1,8 @@
 """Dry runs find the attributes that training changes, and runs that would lose one are refused."""
 
+import itertools
+from collections import deque
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -11,6 +14,8 @@ from torch import nn
 from harness.errors import UserError
 from harness.problems.changed_attributes import find_changed_attributes
 from harness.runner.evaluation.code_caveats import list_code_caveats
+from harness.settings.invocation import Invocation
+from harness.state.attributes import ModuleAttributes
 
 
 class Stateful(nn.Module):
@@ -47,6 +52,7 @@ class StatefulLoss(Stateful):
 
 
 CRITERION = StatefulLoss("last")
+OF_BEGUN_RUN = StatefulLoss("last")  # the checks of a run change it
 
 
 @pytest.mark.parametrize("used", ["temperature", "mean", "ramp"])
@@ -81,6 +87,13 @@ class SavesItsCount(Counting):
         self.steps = iter(range(state, 1000))
 
 
+class Printing(Counting):
+    def forward(self, hidden: torch.Tensor) -> torch.Tensor:
+        if next(self.steps) == 999:
+            print(hidden.mean())
+        return hidden
+
+
 class Variational(nn.Module):
     """Stores objects that no checkpoint can hold, and that no later pass needs."""
 
@@ -108,7 +121,7 @@ def test_checkpoints_are_refused_only_for_state_that_they_would_lose() -> None:
     with pytest.raises(UserError, match=r"checkpoint.every_epochs .* model.4.steps.*get_extra_state"):
         checked(problem_of(tagger(Counting()), padded(), tokens), *SAVING)
     checked(problem_of(tagger(Counting()), padded(), tokens), "algorithm=all_reduce")
-    for layer in (SavesItsCount(), Variational()):
+    for layer in (SavesItsCount(), Printing(), Variational()):
         checked(problem_of(tagger(layer), padded(), tokens), *SAVING)
 
 
@@ -122,6 +135,52 @@ def test_a_run_whose_evaluated_model_would_lack_an_attribute_is_refused() -> Non
         checked(problem_of(tagger(LateHelper()), padded(), tokens), "algorithm=all_reduce")
     with pytest.raises(UserError, match=r"model.4.temperature.*algorithm=elastic_averaging.*register_buffer"):
         checked(problem_of(tagger(Stateful("temperature")), padded(), tokens), "algorithm=elastic_averaging")
+
+
+def test_a_run_that_has_begun_gets_notes_in_place_of_refusals(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Invocation, "has_directory", True)
+    monkeypatch.setattr(Invocation, "directory", Path("begun"))
+    monkeypatch.setattr("harness.runner.checks.has_run", lambda directory: True)
+    for layer, loss, overrides, words in [
+        (Counting(), tokens, SAVING, "cannot save model.4.steps"),
+        (LateHelper(), tokens, SAVING[:1], "cannot be copied to the evaluated model"),
+        (Stateful("temperature"), tokens, ["algorithm=elastic_averaging"], "register_buffer"),
+        (nn.Identity(), f"{__name__}.OF_BEGUN_RUN", SAVING[:1], "its class"),
+    ]:
+        _, notes = checked(problem_of(tagger(layer), padded(), loss), *overrides)
+        assert any(words in note for note in notes)
+
+
+def test_a_checkpoint_has_the_state_of_a_count() -> None:
+    trained, resumed = nn.Identity(), nn.Identity()
+    trained.steps, resumed.steps = itertools.count(1, 2), itertools.count(1, 2)
+    attributes = ModuleAttributes(trained)
+    next(trained.steps)
+    ModuleAttributes(resumed).load_state_dict(attributes.state_dict(), torch.device("cpu"))
+    assert [next(resumed.steps), next(resumed.steps)] == [3, 5]
+
+
+class Logging(nn.Module):
+    def __init__(self) -> None:
+        super().__init__()
+        self.seen = []
+        self.bank = []
+        self.queue = deque(maxlen=100)
+
+    def forward(self, hidden: torch.Tensor) -> torch.Tensor:
+        if self.training:
+            for container in (self.seen, self.bank, self.queue):
+                container.append(hidden.detach().numpy().copy())
+        return hidden * (1 + len(self.bank))
+
+
+def test_a_log_is_for_checkpoints_and_not_for_snapshots() -> None:
+    roles = find_changed_attributes(problem_of(tagger(Logging()), padded(), tokens)).roles
+    model = tagger(Logging())
+    attributes = ModuleAttributes(model, roles)
+    model[4](torch.ones(2))
+    assert attributes.encode_for_snapshot().keys() == {"4.bank:attribute", "4.queue:attribute"}
+    assert "seen" in attributes.state_dict()["encoded"]["4"]
 
 
 class Recurrent(nn.Module):
