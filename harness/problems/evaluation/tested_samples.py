@@ -5,6 +5,7 @@
 | the curves | 1 |
 | the curves of a run whose target is on the test set | `FOR_TARGET` |
 | the summary, which has the metrics of the final model | `FOR_SUMMARY` |
+| the summary, if the test set is a user's stream without a length | `FOR_UNKNOWN_LENGTH` |
 
 A small subset is enough for a curve, but not for a target. On 1,024 samples an accuracy is off by about a point, which
 can move the time to that accuracy by a third. All seeds share this error, so no interval would show it.
@@ -21,6 +22,7 @@ from harness.problems.base import Problem
 # endless stream cannot stall a run.
 FOR_TARGET = 64
 FOR_SUMMARY = 256
+FOR_UNKNOWN_LENGTH = 64  # such a stream may be endless, and is read twice: for the curves' samples, and for the summary
 
 
 def count_tested_samples(problem: Problem, evaluated_samples: int) -> int:
@@ -35,19 +37,23 @@ def select_test_metrics(metrics: Mapping[str, float]) -> dict[str, float]:
     return {key: value for key, value in metrics.items() if key.startswith(("eval/", "ensemble/member_eval_"))}
 
 
-def note_untested_samples(problem: Problem, evaluated_samples: int, size: int) -> list[str]:
+def note_untested_samples(
+    problem: Problem, evaluated_samples: int, size: int, for_summary: int = FOR_SUMMARY
+) -> list[str]:
     """Return a note if the target or the final metrics are measured on only a part of the test set.
 
     Args:
         size: the number of test samples. Of a stream, at most one more than the summary uses are counted.
+        for_summary: the largest multiple of `evaluated_samples` that the summary uses.
     """
-    multiple = FOR_TARGET if problem.has_test_target else FOR_SUMMARY
+    multiple = FOR_TARGET if problem.has_test_target else for_summary
     most = evaluated_samples * multiple
     if size <= most:
         return []
     subject = "the target is" if problem.has_test_target else "the final eval/* are"
-    if size == evaluated_samples * FOR_SUMMARY + 1:
-        part = f"{most:,} of the first {size:,} test samples: for more, raise problem.evaluated_samples"
+    if size == evaluated_samples * for_summary + 1:
+        share = "" if multiple == for_summary else f"{most:,} of "
+        part = f"{share}the first {size - 1:,} test samples: for more, raise problem.evaluated_samples"
     else:
         fix = f"for all of them set problem.evaluated_samples={math.ceil(size / multiple)}"
         part = f"{most:,} of the {size:,} test samples: {fix}"

@@ -7,9 +7,12 @@ import random
 from collections.abc import Sequence
 from typing import Any
 
+from harness.data_files.phases import report_phase
 from harness.problems.streams.cursor import Cursor
 from harness.problems.streams.samples import copied
 from harness.problems.streams.stream import Stream
+
+_LONG_SAMPLES = 4096  # the progress is shown if more samples may be read
 
 
 class FairSample:
@@ -33,8 +36,10 @@ class FairSample:
             if place < kept:  # a view would keep its whole shard in memory, so the sample is copied
                 reservoir[place : place + 1] = [(self.num_read, copied(sample))]
             self.num_read += 1
+            report(self.num_read / most)
 
-        stream.open_cursor().visit_first_pass(most, visit)
+        with report_phase(f"reading {stream.field}", most > _LONG_SAMPLES) as report:
+            stream.open_cursor().visit_first_pass(most, visit)
         self._samples = dict(reservoir)
 
     @property

@@ -340,11 +340,13 @@ class Live(Monitor):
         with self._console.phase(label, 1, of="evaluations on the whole test set", rate="") as update:
             update(0)
             try:
-                return self._test_point(self.last)
+                metrics = self._test_point(self.last)
             except KeyboardInterrupt, Cancelled:
                 raise KeyboardInterrupt("while the final model was evaluated") from None
             except Exception as error:
                 return f"{type(error).__name__}: {error}"
+            update(1)
+            return metrics
 
     def _test_point(self, point: Point) -> dict[str, float]:
         return self.evaluator.test_final_model(join_snapshots(point)[0])

@@ -6,7 +6,7 @@ computes its metrics. Large snapshots are mapped from files, so they are read in
 
 import math
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from statistics import fmean
@@ -23,6 +23,7 @@ from harness.problems.base import Problem
 from harness.runner.data_turns import take_turn_to_use
 from harness.state.attribute_values import encode_attributes
 from harness.state.buffers import Buffers, joined_buffers, load_buffers_
+from harness.state.kept_attributes import KeptAttributes, list_owners
 from harness.state.parameters import flat_parameters, load_parameters_, trainable
 from harness.state.random_streams import forked_generators
 
@@ -136,6 +137,7 @@ class Evaluator:
             take_turn_to_use(problem),
             torch.no_grad(),
             eager(),
+            _keep_attributes(models),
             forked_generators(self._seed),
             nullcontext() if problem.kernel is None else _use_one_thread(),
             self._cancellable(),  # entered last, so that cancelling never interrupts the other contexts' exits
@@ -156,6 +158,15 @@ def _identify_point(snapshot: Observation) -> tuple:
 def evaluate_snapshots(problem: Problem, seed: int, observations: Sequence[Observation]) -> list[dict[str, float]]:
     """Return the metrics of every snapshot. An ensemble is evaluated by its mean prediction."""
     return list(map(Evaluator(problem, seed).metrics, observations))
+
+
+@contextmanager
+def _keep_attributes(models: Sequence[nn.Module]) -> Iterator[None]:
+    """Undo a block's changes to the models' attributes. A cache that it fills must not meet the next snapshot."""
+    with ExitStack() as stack:
+        for model in models:
+            stack.enter_context(KeptAttributes(list_owners(model, "model"), tensors_too=False))
+        yield
 
 
 @contextmanager

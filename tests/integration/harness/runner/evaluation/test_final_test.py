@@ -1,6 +1,7 @@
 """The summary has the saved model's metrics on the whole test set, and the curves those on a fair sample of it."""
 
 from collections.abc import Iterator
+from contextlib import nullcontext
 from itertools import cycle
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from torch import nn
 from torch.nn.functional import cross_entropy
 from torch.utils.data import IterableDataset, TensorDataset
 
+from harness.data_files.phases import show_phases
 from harness.records.curve_samples import FIRST, KEY, keep_curve_samples
 from harness.records.outcome import Outcome
 from harness.records.record import Record
@@ -27,6 +29,7 @@ FEATURES = torch.randn(SIZE, 4, dtype=torch.float64, generator=torch.Generator()
 FEATURES = FEATURES[FEATURES[:, 0].argsort()]
 LABELS = (FEATURES[:, 0] > 0).long()  # sorted by class
 ON_WORKERS = "hardware=cpu", "evaluate_on=workers"
+CACHING = f"problem.model={__name__}.Caching"
 
 
 def make_model() -> nn.Module:
@@ -47,6 +50,25 @@ class Endless(IterableDataset):
         return cycle(Sorted())
 
 
+class Repeating(Endless):
+    def __len__(self) -> int:
+        return SIZE
+
+
+class Caching(nn.Linear):
+    """Copies its weights in the first pass of eval mode."""
+
+    def __init__(self) -> None:
+        super().__init__(4, 2)
+        self.cache = None
+
+    def forward(self, features: torch.Tensor) -> torch.Tensor:
+        if self.training or self.cache is None:
+            weight = self.weight.clone()
+            self.cache = None if self.training else weight
+        return nn.functional.linear(features, weight if self.training else self.cache, self.bias)
+
+
 class Damaged(TensorDataset):
     def __init__(self) -> None:
         super().__init__(FEATURES, LABELS)
@@ -60,7 +82,7 @@ class Damaged(TensorDataset):
 def prepare(test_dataset: str, *more: str) -> tuple[Setup, list[str]]:
     problem = [f"problem.model={__name__}.make_model", f"problem.dataset={__name__}.make_dataset"]
     problem += ["problem=custom", "problem.loss=torch.nn.CrossEntropyLoss", "problem.dtype=float64"]
-    problem += [f"problem.test_dataset={__name__}.{test_dataset}", "problem.evaluated_samples=8"]
+    problem += [f"problem.test_dataset={__name__}.{test_dataset}", "problem.evaluated_samples=16"]
     run = ["algorithm=all_reduce", "algorithm.learning_rate=0.1", "budget.steps=4", "budget.observations=2"]
     hardware = [] if ON_WORKERS[0] in more else ["hardware=sim_ethernet"]
     return checked(*problem, *run, *hardware, "hardware.num_workers=2", "baseline=none", "tracking=files", *more)
@@ -77,7 +99,13 @@ def train(setup: Setup, folder: Path) -> tuple[Outcome, nn.Module]:
 
 @pytest.mark.parametrize(
     ("test_dataset", "more"),
-    [("make_dataset", ()), ("Sorted", ()), pytest.param("Sorted", ON_WORKERS, marks=pytest.mark.slow)],
+    [
+        ("make_dataset", ()),
+        ("Sorted", ()),
+        ("Repeating", ()),
+        ("make_dataset", (CACHING,)),
+        pytest.param("Sorted", (*ON_WORKERS, CACHING), marks=pytest.mark.slow),
+    ],
 )
 def test_the_summary_has_the_whole_test_set(test_dataset: str, more: tuple[str, ...], tmp_path: Path) -> None:
     setup, notes = prepare(test_dataset, *more)
@@ -102,10 +130,17 @@ def test_curves_use_a_fair_sample_of_a_sorted_stream_unless_their_run_began_with
 def test_an_endless_test_stream_is_cut_with_a_note(tmp_path: Path) -> None:
     setup, notes = prepare("Endless")
     outcome, model = train(setup, tmp_path)
-    assert any("2,048" in note and "problem.evaluated_samples" in note for note in notes)
-    read = torch.arange(2048) % SIZE
+    assert any("on the first 1,024 test samples" in note and "problem.evaluated_samples" in note for note in notes)
+    read = torch.arange(1024) % SIZE
     expected = cross_entropy(model(FEATURES[read]), LABELS[read]).item()
     assert outcome.summary["eval/loss"] == pytest.approx(expected, rel=1e-12)
+
+
+def test_the_first_reading_of_a_long_test_stream_shows_its_progress() -> None:
+    percentages: list[int] = []
+    with show_phases(lambda name: nullcontext(percentages.append)):
+        prepare("Endless", "problem.evaluated_samples=100")
+    assert set(percentages) == set(range(101))
 
 
 @pytest.mark.slow(except_for=["main"])
