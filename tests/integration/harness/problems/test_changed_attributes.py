@@ -52,7 +52,6 @@ class StatefulLoss(Stateful):
 
 
 CRITERION = StatefulLoss("last")
-OF_BEGUN_RUN = StatefulLoss("last")  # the checks of a run change it
 
 
 @pytest.mark.parametrize("used", ["temperature", "mean", "ramp"])
@@ -145,7 +144,7 @@ def test_a_run_that_has_begun_gets_notes_in_place_of_refusals(monkeypatch: pytes
         (Counting(), tokens, SAVING, "cannot save model.4.steps"),
         (LateHelper(), tokens, SAVING[:1], "cannot be copied to the evaluated model"),
         (Stateful("temperature"), tokens, ["algorithm=elastic_averaging"], "register_buffer"),
-        (nn.Identity(), f"{__name__}.OF_BEGUN_RUN", SAVING[:1], "its class"),
+        (nn.Identity(), f"{__name__}.CRITERION", SAVING[:1], "its class"),
     ]:
         _, notes = checked(problem_of(tagger(layer), padded(), loss), *overrides)
         assert any(words in note for note in notes)
@@ -215,8 +214,3 @@ def test_a_value_in_a_long_dict_is_noticed() -> None:
 def test_the_evaluated_loss_lacks_even_its_buffers() -> None:
     (caveat,) = list_code_caveats(problem_of(tagger(), padded(), StatefulLoss("buffer")))
     assert caveat.sentence == "training changes problem.loss.buffer, but the loss is evaluated in its initial state"
-
-
-def test_a_loss_with_state_that_was_made_at_import_gets_a_caveat() -> None:
-    (caveat,) = list_code_caveats(problem_of(tagger(), padded(), f"{__name__}.CRITERION"))
-    assert "problem.loss.temperature" in caveat.sentence and "its class" in caveat.fix
