@@ -71,7 +71,7 @@ if TYPE_CHECKING:
     from harness.problems.streams.stream import Stream
 
 INSPECTED_SAMPLES = 4096  # the most samples whose labels are inspected before a run
-_OF_OLD_RUNS = ("_has_old_shards", "_pools_mixed_loss", "_has_old_test_samples")
+_OF_OLD_RUNS = ("_has_old_shards", "_pools_mixed_loss", "_has_old_test_samples", "_only_warns_about_data")
 _OF_THE_RUN = ("_large_bytes", "_run_device", "has_test_target", *_OF_OLD_RUNS)
 _FINDINGS = (*_OF_THE_RUN, "model_facts", "traits", "loss_terms", "_dry_runs")  # the attributes that `findings` returns
 
@@ -105,6 +105,7 @@ class Problem(Component, ABC):
     _has_old_shards: ClassVar[bool] = False  # see `with_old_shards`
     _pools_mixed_loss: ClassVar[bool] = False  # whether to evaluate all samples as one batch (records/mixed_loss.py)
     _has_old_test_samples: ClassVar[bool] = False  # see records/curve_samples.py
+    _only_warns_about_data: ClassVar[bool] = False  # whether the run began before 0.23, which refuses wrong data
     _reads_whole_test_set: ClassVar[bool] = False  # see `_copy_for_summary`
     has_test_target: ClassVar[bool] = False  # whether the run's target is a metric of the test set
     counting = "auto"  # "always" counts labels even if no inspected sample ignores any (docs/reference/models.md)

@@ -5,6 +5,7 @@ each tensor to a weighted sum. Unlike hashes, such sums can be compared between 
 """
 
 import random
+import sys
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -16,7 +17,7 @@ from harness.environment.wandb_calls.routing import EARLY, send_calls_to
 from harness.errors import UserError, guard_optional_check
 from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, get_dry_run_results
-from harness.state.random_streams import forked_generators
+from harness.state.random_streams import GeneratorStates, forked_generators
 
 MANIFEST_KEY = "quick_sample_sketch"
 SKETCHED_SAMPLES = 16
@@ -26,6 +27,7 @@ FLOAT_TOLERANCE = 1e-2  # as a fraction of the tensor's norm; it allows for the 
 INTEGER_TOLERANCE = 1e-9
 
 Sketch = list[tuple[float, float]]  # the sum of each tensor, and its tolerance
+Draws = tuple[Any, ...]  # the states in which a read has left the global generators
 
 
 @cached_on_problem
@@ -33,25 +35,31 @@ def keep_sketch(problem: Problem) -> Sketch:
     """Sketch this process's samples, and cache that on the problem for its workers; empty if two reads differ."""
     if problem.is_fake or not problem.runs_user_code or problem.training_stream is not None:
         return []
-    sketch = _sketch_samples(problem, problem.num_samples)
-    return [] if do_sketches_differ(sketch, _sketch_samples(problem, problem.num_samples)) else sketch
+    sketch, draws = _read_samples(problem)
+    return sketch if _is_repeatable(problem, sketch, draws) else []
 
 
 def check_samples(problem: Problem) -> None:
-    """Refuse to train if this process has other samples than the one that has called `keep_sketch`."""
+    """Refuse to train if this process has other samples than the one that has called `keep_sketch`.
+
+    Call it before anything else reads samples, since a cache that is full already hides that they are random.
+    """
     expected = get_dry_run_results(problem).get((keep_sketch.__name__,))  # the cached result, if there is one
     if not expected:
         return
-    actual = _sketch_samples(problem, problem.num_samples)
+    actual, draws = _read_samples(problem)
     if not do_sketches_differ(expected, actual):
         return
     for _ in range(REREADS):  # samples that change between two reads are augmented, which proves nothing
-        if do_sketches_differ(actual, _sketch_samples(problem, problem.num_samples)):
+        if not _is_repeatable(problem, actual, draws):
             return
-    raise UserError(
-        "the training samples differ between the processes of this run, so the model would be evaluated on other data "
-        "than it trains on: seed the dataset's own random generators, and sort what it takes from a set or a folder"
+    message = (
+        "the training samples differ between the processes of this run, in their values or their order, so the workers "
+        "do not share one dataset: seed its own random generators, and sort what it takes from a set or a folder"
     )
+    if not problem._only_warns_about_data:
+        raise UserError(message)
+    print(f"warning: {message}", file=sys.stderr)
 
 
 def describe_samples(problem: Problem) -> dict[str, Any]:
@@ -100,10 +108,28 @@ def do_sketches_differ(expected: Sketch, actual: Sketch) -> bool:
     return any(abs(total - other) > tolerance for (total, tolerance), (other, _) in zip(expected, actual, strict=False))
 
 
+def _is_repeatable(problem: Problem, sketch: Sketch, draws: Draws) -> bool:
+    """Return whether another read equals an earlier one. A cache of augmented samples draws only in the first."""
+    later_sketch, later_draws = _read_samples(problem)
+    return later_draws == draws and not do_sketches_differ(sketch, later_sketch)
+
+
+def _read_samples(problem: Problem) -> tuple[Sketch, Draws]:
+    with guard_optional_check(), forked_generators(0), send_calls_to(EARLY):
+        sketch = _gather_sketch(problem, problem.num_samples)
+        states = GeneratorStates.now()
+        return sketch, (states.cpu.tolist(), states.numpy, states.python)
+    return [], ()  # reading has failed, and the guard has suppressed the error
+
+
 def _sketch_samples(problem: Problem, num_samples: int) -> Sketch:
     with guard_optional_check(), forked_generators(0), send_calls_to(EARLY):  # a caller may even have no data
-        if problem.has_rows:
-            samples = random.Random(0).sample(range(num_samples), min(num_samples, SKETCHED_SAMPLES))
-            return sketch_tensors(problem.gather(torch.tensor(sorted(samples), dtype=torch.int32)))
-        return sketch_tensors(tree_leaves([getattr(problem, name) for name in problem.loss_reads]))
+        return _gather_sketch(problem, num_samples)
     return []  # reading has failed, and the guard has suppressed the error
+
+
+def _gather_sketch(problem: Problem, num_samples: int) -> Sketch:
+    if problem.has_rows:
+        samples = random.Random(0).sample(range(num_samples), min(num_samples, SKETCHED_SAMPLES))
+        return sketch_tensors(problem.gather(torch.tensor(sorted(samples), dtype=torch.int32)))
+    return sketch_tensors(tree_leaves([getattr(problem, name) for name in problem.loss_reads]))

@@ -50,7 +50,7 @@ def find_half_written_file(setup: Setup) -> UserError | None:
     names = _name_unfinished_files(setup, INTERRUPTED)
     if not names:
         return None
-    return UserError(f"{names[0]} is half written, since an earlier run ended while it wrote that file: {_REWRITE}")
+    return UserError(f"{names[0]} may be half written, since an earlier run ended while it wrote that file: {_REWRITE}")
 
 
 def warn_about_unfinished_files(setup: Setup) -> list[str]:

@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 from harness.environment.patching import patch
 from harness.errors import UserError
-from harness.problems.streams.coverage import check_first_samples
 from harness.problems.streams.libraries import (
     SeededWebDataset,
     count_undivided_files,
@@ -65,7 +64,6 @@ def find_division(source: Source, is_repeatable: bool, workers: int, shares: int
         division = replace(division, way=way)
     if loaders > 1 and _divides_among_loaders(source, replace(division, loaders=loaders), is_repeatable):
         division = replace(division, loaders=loaders)
-    check_first_samples(source, division)
     # The flags below describe the dataset that a worker reads. If a library splits it, the dry run's is still unsplit.
     dataset = Part(source, division, share=0, loader=0).dataset if division.way == "library" else dry_run.part.dataset
     return replace(

@@ -1,6 +1,7 @@
 """Checks a run whose training set is a stream: refuses what cannot work, and warns about its length and shares."""
 
 from harness.errors import UserError
+from harness.problems.streams.coverage import check_first_samples
 from harness.problems.streams.division import GIVE_A_SEED
 from harness.problems.streams.part import Division
 from harness.problems.streams.stream import USUAL_EPOCH, Stream
@@ -68,6 +69,8 @@ def check_division(setup: Setup) -> list[str]:
         return []
     division = divide_stream(setup)
     if division is not None:
+        if not setup.problem._only_warns_about_data:
+            check_first_samples(stream.source, division)
         return _describe_shares(setup, stream, division) + _describe_resuming(setup, stream.field, division)
     if stream.may_divide and count_shares(setup) > 1 and not setup.data.servers():
         return [f"every worker reads all of {stream.field}: with data=sharded each reads only its share"]

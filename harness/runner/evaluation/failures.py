@@ -55,11 +55,10 @@ def find_missing_weights(home: Path | None) -> WorkerFailed | None:
 def find_misread_stream(setup: Setup, summary: Summary) -> UserError | None:
     """Return an error if readers of a stream got different samples that should be equal, or the other way round."""
     stream = get_stream(setup)
-    if stream is None:
+    if stream is None or setup.problem._only_warns_about_data:
         return None
     if DIFFERS_AT in summary:
-        cause = f"{stream.field} differs each time that it is made, at the latest from sample {summary[DIFFERS_AT]:,}"
-        return UserError(f"{cause}, so workers that must agree on their samples did not: {GIVE_A_SEED}")
+        return UserError(f"{describe_unequal_copies(stream.field, summary)}: {GIVE_A_SEED}")
     division = divide_stream(setup) if OVERLAP in summary else None
     if division is None:
         return None
@@ -67,6 +66,12 @@ def find_misread_stream(setup: Setup, summary: Summary) -> UserError | None:
     most_samples = max(MOST_SAMPLES, 2 * summary["progress/sample"])
     overlap = prove_overlap(stream.source, division, most_samples, 6 * MOST_S)
     return UserError(overlap) if overlap else None
+
+
+def describe_unequal_copies(field: str, summary: Summary) -> str:
+    """Return a sentence on readers of one stream that got different samples."""
+    cause = f"{field} differs each time that it is made, at the latest from sample {summary[DIFFERS_AT]:,}"
+    return f"{cause}, so workers that must agree on their samples did not"
 
 
 def find_divergence(snapshot: Observation | None, num_samples: int) -> Diverged | None:

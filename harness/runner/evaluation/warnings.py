@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from harness.core.measuring.measures import (
+    DIFFERS_AT,
     LOST_STATE,
     OVERLAP,
     SHARED_STATE,
@@ -11,10 +12,12 @@ from harness.core.measuring.measures import (
     UNWEIGHTED,
 )
 from harness.problems.streams.coverage import DIVIDE_AFTER_SHUFFLE
+from harness.problems.streams.division import GIVE_A_SEED
 from harness.problems.streams.sketch import measure_copies
 from harness.problems.streams.stream import Stream
 from harness.records.metrics import Row, Summary
 from harness.runner.data_turns import warn_about_unfinished_files
+from harness.runner.evaluation.failures import describe_unequal_copies
 from harness.runner.evaluation.vanished_rate import describe_vanished_rate
 from harness.runner.program.stream_division import divide_stream, get_stream, is_divided
 from harness.runner.setup import Setup
@@ -37,7 +40,7 @@ def find_warnings(
     unsteady = _warn_about_loss(setup, summary, rows, stall)
     warnings = [
         *(Caveat("samples", sentence) for sentence in warn_about_unfinished_files(setup)),
-        _warn_about_overlap(setup, summary),
+        _warn_about_readers(setup, summary),
         Caveat("samples", summary.get(UNWEIGHTED, "")),
         Caveat("uncompiled", summary.get("run/uncompiled", "")),
         Caveat("state", summary.get(LOST_STATE, "")),
@@ -152,11 +155,13 @@ def _warn_about_miscount(setup: Setup, summary: Summary, budget_samples: int) ->
     return Caveat("miscounted", observed, "call worker.observe(model, samples=len(batch)) after each update")
 
 
-def _warn_about_overlap(setup: Setup, summary: Summary) -> Caveat | None:
-    """Return a warning if the shares of a stream seem to overlap. With a proof of that, the run fails."""
+def _warn_about_readers(setup: Setup, summary: Summary) -> Caveat | None:
+    """Return a warning if the shares of a stream seem to overlap, or its copies differ. A proof fails a new run."""
     stream = get_stream(setup)
     if stream is None:
         return None
+    if DIFFERS_AT in summary and setup.problem._only_warns_about_data:
+        return Caveat("samples", describe_unequal_copies(stream.field, summary), GIVE_A_SEED)
     # Copies within the dataset look like overlap too, so the overlap must be at least twice their fraction.
     if OVERLAP not in summary or summary[OVERLAP] < 2 * measure_copies([stream[at] for at in range(len(stream))]):
         return None

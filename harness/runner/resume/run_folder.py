@@ -18,6 +18,7 @@ from harness.records.file_system import check_file_system
 from harness.records.jobs import AUTO
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Summary
+from harness.records.migrations.formats import read_release
 from harness.records.mixed_loss import keep_definition
 from harness.records.own_steps import read_recorded_steps
 from harness.records.record import Record, has_run
@@ -163,7 +164,10 @@ class RunFolder:
         earlier = self._read_earlier(setup)
         setup, self._notes = restore_settings(self._config, setup, earlier)
         manifest = earlier.manifest()
-        return replace(setup, problem=keep_curve_samples(keep_definition(setup.problem, manifest), manifest))
+        problem = keep_curve_samples(keep_definition(setup.problem, manifest), manifest)
+        if read_release(manifest) < (0, 23):
+            problem = problem.with_findings({"_only_warns_about_data": True})
+        return replace(setup, problem=problem)
 
     def _restore_steps(self, setup: Setup) -> Setup:
         """Return the setup with the step times that the run has recorded, unless `hardware.compute` has changed."""

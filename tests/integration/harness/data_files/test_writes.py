@@ -41,7 +41,7 @@ def project(tmp_path, monkeypatch):
 @pytest.mark.slow(except_for=["error"])
 @pytest.mark.parametrize(
     ("failure", "status", "verdict"),
-    [("os.kill(os.getpid(), 9)", 0, "probably incomplete"), ("raise ConnectionError", 1, "half written")],
+    [("os.kill(os.getpid(), 9)", 0, "is probably incomplete"), ("raise ConnectionError", 1, "may be half written")],
     ids=["killed", "error"],
 )
 def test_a_later_command_names_the_half_written_file_and_leaves_it(failure, status, verdict):
@@ -49,7 +49,7 @@ def test_a_later_command_names_the_half_written_file_and_leaves_it(failure, stat
     assert command(*RUN, cwd=Path.cwd()).returncode != 0
     later = command(*RUN, cwd=Path.cwd())
     said = later.stdout + later.stderr
-    assert later.returncode == status and f"cache.txt is {verdict}" in said and "first.txt" not in said, said
+    assert later.returncode == status and f"cache.txt {verdict}" in said and "first.txt" not in said, said
     assert Path("cache.txt").read_text() == "0 1 2 3 4 5 6 7\n"
     Path("cache.txt").touch()
     assert command(*RUN, cwd=Path.cwd()).returncode == 0

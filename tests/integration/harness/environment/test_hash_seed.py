@@ -10,6 +10,8 @@ import pytest
 from commands import ROOT, command
 from small_study import CHOICES, write_study
 
+from harness.records.record import Record
+
 SCRIPT = """
 import sys
 from harness.environment.hash_seed import fix_hash_seed
@@ -70,3 +72,38 @@ def test_a_run_is_refused_if_its_processes_have_made_different_data(tmp_path: Pa
     done = command(*CHOICES, *settings.split(), cwd=tmp_path)
     assert done.returncode == 1 and "samples differ between the processes" in done.stderr, done.stderr
     assert not [*tmp_path.rglob("*.safetensors")]
+
+
+CACHE = """
+import functools, torch
+criterion = torch.nn.CrossEntropyLoss
+def Net():
+    return torch.nn.Linear(4, 4)
+class dataset(torch.utils.data.Dataset):
+    def __init__(self, size):
+        self.size = size
+    def __len__(self):
+        return self.size
+    @functools.cache
+    def __getitem__(self, index):
+        return torch.eye(4)[index % 4] + 0.3 * torch.randn(4), index % 4
+"""
+REAL = "algorithm=all_reduce algorithm.learning_rate=0.1 hardware=cpu baseline=none budget.epochs=1 hydra.run.dir=run"
+
+
+@pytest.mark.slow(all_cases=True)
+@pytest.mark.parametrize("size", [16, 256])  # the checks before the run read all of the smaller one
+def test_a_cache_of_augmented_samples_is_no_proof_of_different_data(size: int, tmp_path: Path) -> None:
+    write_study(tmp_path, CACHE)
+    done = command(*CHOICES, *REAL.split(), "algorithm.batch_size=8", f"+problem.dataset.size={size}", cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.slow
+def test_a_run_of_an_earlier_release_resumes_with_a_warning(tmp_path: Path) -> None:
+    write_study(tmp_path, CLASSES)
+    settings = [*REAL.split(), "+problem.dataset.is_unseeded=true", "checkpoint.every_s=600"]
+    assert command(*CHOICES, *settings, cwd=tmp_path).returncode == 1
+    Record(tmp_path / "run").amend({"versions": {"twinclock": "0.22.0"}})
+    done = command("resume=run", cwd=tmp_path)
+    assert done.returncode == 0 and "warning: the training samples differ" in done.stderr, done.stderr

@@ -10,6 +10,7 @@ from stream_runs import composed
 
 from harness.core.measuring.measures import DIFFERS_AT, OVERLAP, SKETCHES, Conclusion, distributions
 from harness.errors import UserError
+from harness.problems.base import Problem
 from harness.problems.streams import coverage, sketch
 from harness.problems.streams.overlap import WHOLE
 from harness.problems.streams.sketch import Sketch, hash_samples
@@ -52,6 +53,12 @@ PROVED = r"problem.dataset overlap, so that 2\d% of its samples go to several .*
 def test_shares_that_repeat_some_samples_and_lack_others_are_refused_before_the_run(tmp_path):
     with pytest.raises(UserError, match=PROVED):
         run("DividedAfterShuffleByRank", tmp_path, "data=sharded")
+
+
+def test_a_run_of_an_earlier_release_is_only_warned_about_such_shares(tmp_path, monkeypatch):
+    monkeypatch.setattr(Problem, "_only_warns_about_data", True)
+    outcome = run("DividedAfterShuffleByRank", tmp_path, "data=sharded")
+    assert outcome.failure is None and "probably overlap" in outcome.summary["run/warning"]
 
 
 def test_an_overlap_that_the_first_samples_do_not_show_fails_the_run(tmp_path, monkeypatch):
