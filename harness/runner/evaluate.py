@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -79,11 +80,10 @@ def evaluate_run(executed: Executed, info: RunInfo) -> Outcome:
     has_weights = is_trained and setup.settings.weights.save and live.last and not program.evaluates_on_workers
     write_weights = partial(write_final_weights, setup, live.last, home) if has_weights else None
     saving_failure = _save_weights(write_weights, home) if write_weights and home else None
-    has_checkpoints = attempts.attempt.folder is not None
     if execution.failure is not None and home:
         if program.evaluates_on_workers:
             delete_unfinished_weights(home)
-        elif live.trains and live.last and not has_checkpoints:
+        elif live.trains and live.last and not attempts.attempt.has_checkpoint():
             saving_failure = _save_last_weights(executed, home)
     is_aborted = execution.failure is not None and saving_failure is not None  # Ctrl-C has come for the second time
     if execution.may_hold_locks or is_aborted:  # an evaluation would wait for a lock that a failed run has left held
@@ -97,12 +97,13 @@ def evaluate_run(executed: Executed, info: RunInfo) -> Outcome:
             final_test = live.test_final_model(label)
         except KeyboardInterrupt as interrupt:
             evaluation_failure = interrupt
-    summary = _summarize_execution(setup, program, execution, live, attempts, unevaluated, final_test)
+    with deferred() if execution.failure else nullcontext():  # another Ctrl-C would only lose the last rows
+        summary = _summarize_execution(setup, program, execution, live, attempts, unevaluated, final_test)
     failure = execution.failure or saving_failure or evaluation_failure
     failure = failure or _find_failure(setup, execution, live, summary, home)
     if isinstance(failure, Diverged):
         failure = _add_rollback_advice(failure, setup, attempts, live)
-        has_earlier_weights = program.evaluates_on_workers and not has_checkpoints
+        has_earlier_weights = program.evaluates_on_workers and attempts.attempt.start is None
         if home and (is_trained or has_earlier_weights):
             delete_weights(home)
     summary |= summarize_measurements(setup, info.calibration)

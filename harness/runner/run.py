@@ -1,6 +1,7 @@
 """Carries out one run in six steps: build, check, baselines, execute, evaluate, record."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 from omegaconf import DictConfig
@@ -23,6 +24,7 @@ from harness.runner.execute import execute_run
 from harness.runner.rates.settling import renew_notes, settle_rates_
 from harness.runner.record import Recording, open_recording
 from harness.runner.resume.run_folder import open_run_folder
+from harness.runner.resume.unfinished import record_stray_interrupt
 from harness.runner.setup import Setup
 from harness.runner.twin.measuring import add_own_steps
 from harness.terminal.console import Terminal
@@ -63,9 +65,10 @@ def run_config(
         setup = take_target(setup, progress, folder.resumes)
         setup, info, notes = folder.accept(setup, [*notes, *list_target_notes(setup)])
 
-        with open_recording(setup, info, notes, folder.resumes, screen) as recording, ignore_repeated_sigterm():
-            outcome = _train_and_record(setup, info, progress, recording, train or train_and_evaluate)  # 3 to 6
-        return recording.show_summary(outcome, console)
+        with record_stray_interrupt(setup, info):
+            with open_recording(setup, info, notes, folder.resumes, screen) as recording, ignore_repeated_sigterm():
+                outcome = _train_and_record(setup, info, progress, recording, train or train_and_evaluate)  # 3 to 6
+            return recording.show_summary(outcome, console)
 
 
 def _train_and_record(setup: Setup, info: RunInfo, progress: Progress, recording: Recording, train: Train) -> Outcome:
@@ -77,11 +80,14 @@ def _train_and_record(setup: Setup, info: RunInfo, progress: Progress, recording
     except (Exception, KeyboardInterrupt) as failure:
         outcome = make_failed_outcome(info, failure)
     else:
-        outcome = baselines.train_late(outcome, recording.keep_results)  # those that need the run's length
-        outcome = baselines.time_again(outcome, recording.keep_results)  # repeats a short real run
-        outcome = baselines.add_speedups(outcome)
-        references = baselines.references
-        add_advice_(outcome, setup, info, references)
+        try:
+            outcome = baselines.train_late(outcome, recording.keep_results)  # those that need the run's length
+            outcome = baselines.time_again(outcome, recording.keep_results)  # repeats a short real run
+            outcome = baselines.add_speedups(outcome)
+            references = baselines.references
+            add_advice_(outcome, setup, info, references)
+        except KeyboardInterrupt:  # the run has ended already, and its results must still be written
+            outcome = replace(outcome, was_told_to_stop=True)
     recording.finish(outcome, references)  # 6. record
     return outcome
 

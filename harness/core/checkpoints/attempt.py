@@ -85,6 +85,10 @@ class Attempt:
     restart_host_s: float | None = None
     counted: Counts | None = None
 
+    def has_checkpoint(self) -> bool:
+        """Return whether the run's folder has a complete checkpoint by now."""
+        return self.folder is not None and self.folder.latest() is not None
+
     def before(self, began_host_s: float | None) -> Spent:
         """Return the run time that had passed before this execution's clock started.
 

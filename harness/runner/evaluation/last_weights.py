@@ -1,7 +1,8 @@
 """Keeps the weights of the last evaluation of a run that was stopped, or whose workers have crashed.
 
-A run with checkpoints has those instead. Workers that evaluate send no snapshots, so they write their model themselves
-at each evaluation (`harness/core/worker/observing/evaluating_observer.py`).
+A run that has saved a checkpoint has that instead. Workers that evaluate send no snapshots, so they write their model
+themselves at each evaluation (`harness/core/worker/observing/evaluating_observer.py`). Such weights are deleted at the
+first checkpoint, and when a resume starts the run again, so that they never hide a later result.
 """
 
 import shutil

@@ -182,10 +182,10 @@ class Attempts:
                 folder.stop_file.touch()
             except OSError:
                 raise KeyboardInterrupt from None
-            live.stop()
             if number == signal.SIGINT:
                 with suppress(OSError):  # `print` would fail if the signal has interrupted another `print`
                     os.write(2, b"\nsaving a checkpoint; press Ctrl-C again to end the run at once\n")
+            live.stop()  # last, since it raises `Cancelled` here if the signal has interrupted an evaluation
 
         try:
             folder.path.mkdir(exist_ok=True)

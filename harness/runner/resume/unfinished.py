@@ -1,10 +1,16 @@
 """Tells the user what a failed or interrupted run has kept, and how to continue it."""
 
 import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
+from hardware.real.control.signals import deferred
 from harness.errors import UserError
+from harness.records.manifest import RunInfo
 from harness.records.outcome import Outcome
+from harness.records.record import Record, has_run
 from harness.runner.resume.earlier_run import explain_resuming
 from harness.runner.setup import Setup
 from harness.settings.folders import shown
@@ -18,6 +24,8 @@ def raise_if_unfinished(outcome: Outcome, setup: Setup, console: Terminal) -> No
     """Raise the failure or the interrupt that has ended a run, if there is one."""
     directory = setup.invocation.directory
     results_dir = directory if setup.tracking.writes_files else None
+    if outcome.status == "interrupted" and not outcome.rows and results_dir is not None:
+        outcome = replace(outcome, rows=Record(results_dir).rows())  # those that were written during the training
     advice = explain_resuming(setup, directory, outcome.failure) if outcome.status in ("failed", "interrupted") else ""
     has_checkpoint = bool(advice)
     if outcome.failure is not None and not has_checkpoint and results_dir is not None and len(outcome.rows) > 1:
@@ -33,6 +41,29 @@ def raise_if_unfinished(outcome: Outcome, setup: Setup, console: Terminal) -> No
         if advice:
             console.say(advice)
         raise outcome.failure
+
+
+@contextmanager
+def record_stray_interrupt(setup: Setup, info: RunInfo) -> Iterator[None]:
+    """Run a run's last steps. If none of them handles an interrupt, write the run's status and say what is kept."""
+    try:
+        yield
+    except KeyboardInterrupt as interrupt:
+        if str(interrupt):
+            raise
+        if not setup.tracking.writes_files:
+            raise KeyboardInterrupt("in mid-run: nothing is kept with tracking=none") from interrupt
+        record = Record(setup.invocation.directory)
+        with deferred():
+            if not has_run(record.directory) or record.manifest()["id"] != info.id:
+                raise
+            summary = record.summary()
+            status = summary.pop("run/status")
+            if status == "running":
+                record.finish(summary, "interrupted")
+            failure = interrupt if status in ("running", "interrupted") else None
+            message = describe_interrupt(Outcome(record.rows(), summary, {}, [], failure), record.directory)
+        raise KeyboardInterrupt(f"{message}\n{explain_resuming(setup, record.directory)}".strip()) from interrupt
 
 
 def _describe_kept_weights(directory: Path) -> str:

@@ -4,8 +4,8 @@
 
 Rank 0 reports for all workers. The wait at the barrier counts as run time, since the next step would have waited too.
 
-No other process has the weights. So a run without checkpoints saves them for each row of its history, since it may be
-stopped before the next.
+No other process has the weights. So until a run has a checkpoint, it saves them for each row of its history, since it
+may be stopped before the next.
 """
 
 import math
@@ -123,7 +123,7 @@ class EvaluatingObserver(Observer):
         try:
             self._check_model()
         except UserError:
-            if self._program.weights_folder is not None and self._program.attempt.folder is None:
+            if self._program.weights_folder is not None and self._program.attempt.start is None:
                 delete_weights(Path(self._program.weights_folder))
             raise
 
@@ -165,10 +165,19 @@ class EvaluatingObserver(Observer):
             with catch_logs(self._program.logs_folder, None if stamp.is_probe else stamp.samples):
                 stamp = replace(stamp, metrics=self._evaluator.metrics(shards, buffers, is_last) | consensus_metrics)
         self._needs_initial = False
-        if not is_last and not stamp.is_probe and self._program.attempt.folder is None:
+        if not is_last and not stamp.is_probe and not self._has_checkpoint():
             del shards  # they may be a copy
             self._save_model()  # only now, so that the file is always that of the last row
         return stamp
+
+    def _has_checkpoint(self) -> bool:
+        """Return whether rank 0 finds a checkpoint. The workers must agree, and other hosts may see files later."""
+        attempt = self._program.attempt
+        if attempt.folder is None:
+            return False
+        finders = torch.tensor([self._place.rank == 0 and attempt.has_checkpoint()], dtype=torch.float64)
+        self._place.all_reduce_aside(finders, ReduceOp.SUM)
+        return bool(finders)
 
     def _save_model(self) -> None:
         """Write the run's model, if the run saves its weights."""

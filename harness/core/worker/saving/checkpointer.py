@@ -12,6 +12,7 @@ from harness.core.measuring.measures import Conclusion
 from harness.core.program.program import Program
 from harness.core.worker.saving.tracked import Tracked
 from harness.errors import UserError
+from harness.state.weights import delete_weights
 
 POLL_S = 0.1  # host seconds between checks for a request to stop the run
 
@@ -147,6 +148,8 @@ class Checkpointer:
         with self._tracked.uncharged():
             self._place.write_rows()
             self._folder.commit(Checkpoint(self._number, samples, updates, spent, **description), self._settings.keep)
+            if self._number == 1 and not is_last and self._program.weights_folder is not None:
+                delete_weights(self._folder.run)  # evaluating workers have kept them for lack of a checkpoint
         self._save_s += self._place.clock.now() - now_s
         self._place.measures[SAVE_S] = Conclusion(self._save_s)
 

@@ -4,16 +4,20 @@ import os
 import runpy
 import signal
 import time
+from types import SimpleNamespace
 
 import psutil
 import pytest
 import torch
-from commands import ROOT, Python
+from commands import ROOT, Python, command
 from patience import PATIENCE_S
 from safetensors.torch import load_file
 from small_study import CHOICES, write_study
 
+from harness.core.checkpoints.folder import CheckpointFolder
 from harness.records.record import Record
+from harness.runner.evaluation.cancelling import Cancelled
+from harness.runner.resume.attempts import Attempts
 
 CODE = """
 import collections, os, pathlib, time, torch
@@ -38,9 +42,9 @@ RUN = "algorithm=all_reduce algorithm.batch_size=8 algorithm.learning_rate=0.1 b
 RUN += " baseline=none target.loss=null hydra.run.dir=run"
 
 
-def stop_run(folder, settings, numbers, **variables):
+def stop_run(folder, settings, numbers, code=CODE, **variables):
     """Signal all processes of a run that has stalled in its third epoch. Return its status and its last words."""
-    write_study(folder, CODE)
+    write_study(folder, code)
     arguments = [ROOT / "run.py", *CHOICES, *RUN.split(), *settings.split()]
     with Python(arguments, cwd=folder, env=os.environ | variables, leads="session") as process:
         wait_until(lambda: (folder / "stalled").exists() or process.poll() is not None)
@@ -93,10 +97,63 @@ def test_a_stopped_run_keeps_the_weights_of_its_last_evaluation(settings, name, 
     assert_weights_are_those_of_the_last_row(tmp_path)
 
 
-@pytest.mark.slow
-def test_a_run_whose_worker_crashes_keeps_them_too(tmp_path):
-    assert stop_run(tmp_path, "hardware=sim_ethernet", [], CRASH="1")[0] == 1
+@pytest.mark.slow(all_cases=True)
+@pytest.mark.parametrize("settings", ["", "checkpoint.every_s=600", "checkpoint.every_s=600 evaluate_on=workers"])
+def test_a_run_whose_worker_crashes_keeps_them_until_it_has_a_checkpoint(settings, tmp_path):
+    status, said = stop_run(tmp_path, f"hardware=sim_ethernet {settings}", [], CRASH="1")
+    assert status == 1, said
     assert_weights_are_those_of_the_last_row(tmp_path)
+
+
+@pytest.mark.slow
+def test_the_first_checkpoint_replaces_the_weights_of_an_evaluation(tmp_path):
+    settings = "hardware=sim_ethernet evaluate_on=workers checkpoint.every_epochs=1.5"
+    assert stop_run(tmp_path, settings, [], CRASH="1")[0] == 1
+    assert CheckpointFolder(tmp_path / "run").latest() and not (tmp_path / "run/model.safetensors").exists()
+
+
+@pytest.mark.slow
+def test_they_do_not_hide_the_checkpoint_of_a_resumed_run(tmp_path):
+    stop_run(tmp_path, "hardware=sim_ethernet checkpoint.every_s=600", [], CRASH="1")
+    (tmp_path / "study/script.py").write_text("import os; os.environ['CRASH'] = '1'" + CODE)
+    assert command("resume=run", "checkpoint.every_epochs=1", cwd=tmp_path).returncode == 1
+    assert CheckpointFolder(tmp_path / "run").latest() and not (tmp_path / "run/model.safetensors").exists()
+
+
+INTERRUPT_AGAIN = """
+import harness.runner.{module}
+def interrupt(*arguments):
+    raise KeyboardInterrupt
+harness.runner.{module}.{function} = interrupt
+"""
+
+
+@pytest.mark.slow(all_cases=True)
+@pytest.mark.parametrize("step", ["evaluate.summarize_measurements", "run.add_advice_", "record.store_caveats_"])
+def test_a_second_ctrl_c_in_the_last_steps_leaves_a_true_status_and_message(step, tmp_path):
+    module, function = step.split(".")
+    code = CODE + INTERRUPT_AGAIN.format(module=module, function=function)
+    status, said = stop_run(tmp_path, "hardware=sim_ethernet evaluate_on=workers", [signal.SIGINT], code)
+    num_points = len(Record(tmp_path / "run").rows()) - 1
+    assert status == 130 and "before the run began" not in said, said
+    assert (f"({num_points} evaluation point" in said) == (num_points > 0), said
+    assert Record(tmp_path / "run").summary()["run/status"] == "interrupted"
+    if module == "run":
+        assert_weights_are_those_of_the_last_row(tmp_path)
+
+
+def test_ctrl_c_during_an_evaluation_announces_the_checkpoint(tmp_path, capfd):
+    def cancel_evaluation():
+        raise Cancelled
+
+    attempts = SimpleNamespace(_folder=CheckpointFolder(tmp_path), was_told_to_stop=False)
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores Ctrl-C
+    try:
+        with pytest.raises(Cancelled), Attempts._save_on_signal(attempts, SimpleNamespace(stop=cancel_evaluation)):
+            signal.raise_signal(signal.SIGINT)
+    finally:
+        signal.signal(signal.SIGINT, before)
+    assert "saving a checkpoint" in capfd.readouterr().err
 
 
 @pytest.mark.slow(all_cases=True)
