@@ -27,7 +27,7 @@ LOADED = "_loaded_attributes"  # the module attribute with the names of those th
 
 
 class AttributeRoles(NamedTuple):
-    """What dry runs have found out about a model's attributes (harness/problems/changed_attributes.py).
+    """The kinds of a model's attributes, as dry runs have found them (harness/problems/changed_attributes.py).
 
     Args:
         changed: those that forward passes change.

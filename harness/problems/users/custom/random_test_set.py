@@ -36,7 +36,7 @@ _CORRELATION = 0.5  # the least correlation of stacked inputs with that mean, un
 
 
 class Randomness(NamedTuple):
-    """What would make a test set random.
+    """The setting that makes a test set random, and how its samples are collated.
 
     Args:
         setting: "collate_fn" or "test_dataset" if the evaluated batches are random by that setting; else "".
