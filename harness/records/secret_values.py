@@ -25,7 +25,7 @@ _SECRET_KEY = re.compile(  # any value of these keys is a secret
     r"|(?:api|access|secret|private|account|auth|license|encryption|subscription|wandb|openai)_key)"
 )
 _LOGIN_KEY = re.compile(r"(?:.*_)?(?:auth|credentials?)")  # these and tokens are secrets, unless they are plain words
-_PLAIN_WORD = re.compile(r"\D{1,11}|<.*>|\[.*\]")  # such as cls, none, <s> or [MASK]
+_PLAIN_WORD = re.compile(r"[A-Za-z]{1,8}|\W+|<.*>|\[.*\]|.*\.json")  # such as cls, |, <s>, [MASK] or a file
 _OTHER_KEY = re.compile(r"(?:.*_)?key")  # it may name a column, so it is a secret only if its value looks random
 _RANDOM = re.compile(r"(?=[a-z]*[A-Z\d])[A-Za-z\d]{20}")
 _TOKEN_KEY = re.compile(r"(?:(?P<kind>.*)_)?token")
