@@ -143,14 +143,17 @@ def joined_buffers(
     """
     if are_replicas or any(shard_sizes):
         weights = [size or 1 for size in shard_sizes] or [1] * len(of_workers)
-        return pool_buffers(of_workers, weights)
+        return pool_buffers(of_workers, weights, data_differ=any(shard_sizes))
     return _take_first(of_workers)
 
 
-def pool_buffers(of_workers: Sequence[Buffers], weights: Sequence[float]) -> dict[str, torch.Tensor]:
+def pool_buffers(
+    of_workers: Sequence[Buffers], weights: Sequence[float], data_differ: bool = True
+) -> dict[str, torch.Tensor]:
     """Return the weighted mean of each statistic, and every other buffer from the first worker that has it.
 
-    A variance with a mean beside it becomes that of all workers' samples together, with the spread of their means.
+    If the workers' data differ, a variance with a mean beside it becomes that of all their samples, with the spread of
+    their means. Otherwise that spread is only noise.
 
     >>> workers = [{"running_mean": torch.tensor(mean), "running_var": torch.tensor(1.0)} for mean in (0.0, 4.0)]
     >>> pool_buffers(workers, [3, 1])
@@ -165,7 +168,7 @@ def pool_buffers(of_workers: Sequence[Buffers], weights: Sequence[float]) -> dic
         fractions = [weights[rank] / total for rank in ranks]
         average = _average([of_workers[rank][name] for rank in ranks], fractions)
         mean_name = re.sub(r"(?<![a-z])var(iance)?$", "mean", name)
-        if mean_name != name:
+        if data_differ and mean_name != name:
             means = [of_workers[rank][mean_name] for rank in ranks if mean_name in of_workers[rank]]
             if [mean.shape for mean in means] == [first.shape] * len(ranks):
                 centre = _average(means, fractions)

@@ -109,7 +109,7 @@ def test_statistics_are_pooled_and_unit_vectors_come_from_one_replica(way):
     replicas, inputs = build_replicas()
     (model, _), _ = build_replicas()
     if way == "snapshots":
-        buffers = joined_buffers([dict(replica.named_buffers()) for replica in replicas], are_replicas=True)
+        buffers = joined_buffers([dict(replica.named_buffers()) for replica in replicas], True, [5000, 5000])
         model.load_state_dict(buffers, strict=False)
     else:
         server = SentBuffers(model)
@@ -126,4 +126,5 @@ def test_the_statistics_of_a_users_layer_are_pooled_too(mean, variance):
     values = torch.tensor([[-1.0, 1.0], [7.0, 9.0]])
     of_workers = [{mean: row.mean(), variance: row.var(correction=0), "queue": row} for row in values]
     expected = {mean: values.mean(), variance: values.var(correction=0), "queue": values[0]}
-    torch.testing.assert_close(joined_buffers(of_workers, are_replicas=True), expected)
+    torch.testing.assert_close(joined_buffers(of_workers, True, shard_sizes=[2, 2]), expected)
+    assert joined_buffers(of_workers, are_replicas=True)[variance] == 1  # their data are alike
