@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator, Sequence
+from difflib import get_close_matches
 from pathlib import Path
 
 from harness.errors import UserError
@@ -30,7 +31,7 @@ def describe_ignored_settings(invocation: Invocation, refuses: bool) -> list[str
     for number, file in enumerate(files):
         if file.is_ours:
             continue
-        unknown = {name for name in file.top_names if name not in used and name not in file.anchoring_names}
+        unknown = {name for name in file.top_names if name not in used and not _is_template(name, file)}
         if file.package in PRESETS and unknown:
             mistakes.append(f"{file.place} has no effect: begin it with the line `# @package _global_`")
             continue
@@ -46,10 +47,15 @@ def describe_ignored_settings(invocation: Invocation, refuses: bool) -> list[str
     return [*mistakes, *notes]
 
 
+def _is_template(name: str, file: MergedFile) -> bool:
+    """Return whether a top-level name defines a YAML anchor, and is no misspelling of a name that runs read."""
+    return name in file.anchoring_names and not get_close_matches(name, _list_known_names(), cutoff=0.8)
+
+
 def _is_description(name: str, file: MergedFile) -> bool:
-    """Return whether a top-level value is a text of several words, which no setting takes."""
+    """Return whether a top-level value is a list, such as `tags`, or several words. No setting takes these."""
     value = file.values.get(name)
-    return isinstance(value, str) and " " in value.strip() and "${" not in value
+    return isinstance(value, list) or (isinstance(value, str) and " " in value.strip() and "${" not in value)
 
 
 def _is_read_by_any_option(name: str, invocation: Invocation) -> bool:

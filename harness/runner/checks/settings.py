@@ -2,7 +2,8 @@
 
 from harness.core.declarations.preflight import WHOLE_STEP
 from harness.environment import torch_private, torch_versions
-from harness.records.record import has_run
+from harness.errors import UserError
+from harness.runner.checks import continues_stored_work
 from harness.runner.identity import find_changed_settings
 from harness.runner.program.eager_figures import describe_real_run, is_priced_as_fused
 from harness.runner.setup import Setup
@@ -48,8 +49,12 @@ def check_users_files(setup: Setup) -> list[str]:
     invocation = setup.invocation
     if invocation.config is None:
         return []
-    is_resumed = invocation.has_directory and has_run(invocation.directory)
-    return describe_ignored_settings(invocation, refuses=not is_resumed and invocation.sibling is None)
+    try:
+        return describe_ignored_settings(invocation, refuses=True)
+    except UserError:
+        if not continues_stored_work(setup):
+            raise
+        return describe_ignored_settings(invocation, refuses=False)
 
 
 def check_torch(setup: Setup) -> list[str]:

@@ -69,6 +69,8 @@ def list_leaks():
     [
         ("storage_options.key", "{}", "MADEUP0123456789MADE"),
         ("url", "https://host.invalid/rows?key={}&page=2", "0123456789abcdef0123456789abcdef"),
+        ("key", "{}", "00000000-1111-2222-3333-444444444444"),
+        ("header", "Authorization: Bearer {}", "made-up-0123456789"),
         ("dsn", "Server=x;Uid=me;Pwd={};", "made-up"),
         ("dsn", "user=me password='{}'", "made up"),
     ],
@@ -107,6 +109,19 @@ def test_a_sweep_records_no_secret_and_is_extended_with_it():
     run("-m", "resume=last", *RUN, *SAVING, TOKEN, "seed=0,1,2")
     assert list_leaks() == [] and len(twinclock.compare("runs").to_dataframe()) == 1
     assert len([*Path("runs").glob("sweeps/*/*/summary.json")]) == 3
+
+
+@pytest.mark.slow
+def test_the_remaining_jobs_of_an_old_sweep_are_not_refused_for_an_unread_setting():
+    run("-m", *RUN, *SAVING, TOKEN, "seed=0")
+    [file] = Path("runs").glob("sweeps/*/*/manifest.json")
+    manifest = json.loads(file.read_text())
+    manifest["versions"]["twinclock"] = "0.22.0"
+    file.write_text(json.dumps(manifest))
+    Path("study/algorithm").mkdir()
+    Path("study/algorithm/all_reduce.yml").touch()
+    assert "is not read" in run(*RUN, TOKEN, status=1)
+    assert "is not read" in run("-m", "resume=last", *RUN, *SAVING, TOKEN, "seed=0,1")
 
 
 @pytest.mark.slow

@@ -86,6 +86,11 @@ def test_a_preset_may_have_anchors_and_a_description(compose):
     compose({"experiment/mine.yaml": GLOBAL + anchors + "description: my first try"}, "experiment=mine")
     [note] = describe()
     assert "sets description" in note
+    compose({"experiment/mine.yaml": GLOBAL + "tags: [thesis, draft]"}, "experiment=mine")
+    assert len(describe()) == 1
+    compose({"experiment/mine.yaml": GLOBAL + "algoritm:\n  learning_rate: &rate 0.5"}, "experiment=mine")
+    with pytest.raises(UserError, match="did you mean algorithm"):
+        describe()
 
 
 def test_settings_that_reach_nothing_refuse_a_new_run_and_give_a_resumed_one_notes(compose):
