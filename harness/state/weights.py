@@ -17,6 +17,7 @@ of an ensemble are model-1.safetensors and so on.
 
 import shutil
 from collections.abc import Collection, Mapping
+from itertools import count
 from pathlib import Path
 
 import torch
@@ -110,11 +111,28 @@ def file_in(folder: Path) -> Path:
 
 def delete_weights(folder: Path) -> None:
     """Delete the weights in a run's folder."""
-    for name in (UNMERGED, BASE):
-        shutil.rmtree(folder / name, ignore_errors=True)
-    for pattern in ("model*.safetensors*", f"{BASE_PREFIX}model*.safetensors*", "adapter_*"):
-        for path in folder.glob(pattern):
+    for path in _list_weights(folder):
+        if path.is_dir():
+            shutil.rmtree(path, ignore_errors=True)
+        else:
             path.unlink(missing_ok=True)
+
+
+def set_weights_aside(folder: Path) -> Path | None:
+    """Move the weights in a run's folder into a new folder inside it, and return that; None if there are none."""
+    paths = _list_weights(folder)
+    if not paths:
+        return None
+    aside = next(path for number in count(1) if not (path := folder / f"weights-aside-{number}").exists())
+    aside.mkdir()
+    for path in paths:
+        path.rename(aside / path.name)
+    return aside
+
+
+def _list_weights(folder: Path) -> list[Path]:
+    patterns = UNMERGED, BASE, "model*.safetensors*", f"{BASE_PREFIX}model*.safetensors*", "adapter_*"
+    return [path for pattern in patterns for path in folder.glob(pattern)]
 
 
 def files_of(path: Path) -> list[Path]:

@@ -23,7 +23,7 @@ from harness.runner.resume.rules import Resume, format_changes
 from harness.runner.setup import Setup
 from harness.settings.defaults import RESUMING
 from harness.settings.folders import shown
-from harness.state.weights import delete_weights
+from harness.state.weights import set_weights_aside
 
 CHANGED = "changed"  # the tag of a run whose settings changed at a resume
 _SAVED_OBJECT = f"**/objects/*-{'[0-9a-f]' * 16}.pt"  # the pattern of the files that harness/api/objects.py writes
@@ -69,8 +69,8 @@ def prepare_resume(
     notes += _describe_changes(resume)
 
     # Remove what the run has saved after that checkpoint.
-    if folder.latest() is None:
-        delete_weights(record.directory)
+    if folder.latest() is None and (aside := set_weights_aside(record.directory)):
+        notes.append(f"the weights of the earlier attempt are moved to {shown(aside)}")
     notes += _go_back(resume)
     if edited and start is None:  # the run starts again, and its baselines may have read the earlier content
         (record.directory / KEPT_BASELINES).unlink(missing_ok=True)

@@ -118,6 +118,7 @@ def test_they_do_not_hide_the_checkpoint_of_a_resumed_run(tmp_path):
     (tmp_path / "study/script.py").write_text("import os; os.environ['CRASH'] = '1'" + CODE)
     assert command("resume=run", "checkpoint.every_epochs=1", cwd=tmp_path).returncode == 1
     assert CheckpointFolder(tmp_path / "run").latest() and not (tmp_path / "run/model.safetensors").exists()
+    assert (tmp_path / "run/weights-aside-1/model.safetensors").exists()
 
 
 INTERRUPT_AGAIN = """
