@@ -120,6 +120,8 @@ class Live(Monitor):
             evaluated=self._points,
         )
         self._probing: ThreadPoolExecutor | None = None  # the thread of `_run_in_another_thread`
+        if setup.hardware.kind == "simulated":  # a thread that starts later would count as one of a rank
+            self._run_in_another_thread(lambda: None)
         # Workers that wait for each evaluation see by themselves when the patience has run out.
         self._patience = None if self._steers else setup.settings.patience
         self._feedback = Feedback([], None)
@@ -235,8 +237,8 @@ class Live(Monitor):
         return self._last_row or {}
 
     def _run_in_another_thread(self, evaluate: Callable[[], None]) -> None:
-        threads = torch.get_num_threads()
-        self._probing = self._probing or ThreadPoolExecutor(1, "probes", torch.set_num_threads, (threads,))
+        self._probing = self._probing or ThreadPoolExecutor(1, "probes")
+        self._probing.submit(torch.set_num_threads, torch.get_num_threads())
         self._probing.submit(evaluate).result()
 
     @override

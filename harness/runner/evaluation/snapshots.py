@@ -166,6 +166,9 @@ def _keep_attributes(models: Sequence[nn.Module]) -> Iterator[None]:
     with ExitStack() as stack:
         for model in models:
             stack.enter_context(KeptAttributes(list_owners(model, "model"), tensors_too=False))
+            for module in model.modules():
+                for name, buffer in module._buffers.items():  # a cache may be a buffer that begins as None
+                    stack.callback(module._buffers.__setitem__, name, buffer)
         yield
 
 

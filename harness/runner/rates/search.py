@@ -204,7 +204,9 @@ def _try_briefly(trials: Trials, label: str, target: Target, rate: float) -> Rac
     try:
         return RaceWinner(trials.run_briefly(search, label).rate / BRIEF_MARGIN, is_brief=True)
     except NoTrials:
-        raise SearchFailed("they need the run's hardware, where a launcher starts only one program") from None
+        raise SearchFailed(
+            "this model's trials need the run's hardware, on which torchrun or Slurm starts only the run"
+        ) from None
 
 
 def _count_short_steps(setup: Setup) -> int:

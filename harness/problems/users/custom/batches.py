@@ -198,7 +198,8 @@ class Batches:
         return None
 
     def _collate_and_split(self, samples: list[Any]) -> tuple[tuple, dict[str, Any], Any]:
-        fix = "correct the data, or name a problem.collate_fn that makes tensors of a list of such samples"
+        setting = "test_collate_fn" if self.field.endswith("test_dataset") else "collate_fn"
+        fix = f"correct the data, or name a problem.{setting} that makes tensors of a list of such samples"
         with reported("the values do not form a batch", fix):
             if self.collate_fn:
                 is_kept = isinstance(self.dataset, Stream)  # a stream keeps its samples, which may be read again

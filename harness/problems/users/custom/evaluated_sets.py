@@ -76,7 +76,7 @@ def list_test_set_notes(problem: Supervised) -> list[str]:
     dataset = problem._batches("test_dataset").dataset
     size = _count_test_samples(problem)
     kept = _count_curve_samples(problem)
-    notes = note_untested_samples(problem, problem.evaluated_samples, size, _get_summary_multiple(dataset))
+    notes = note_untested_samples(problem, problem.evaluated_samples, size, _get_summary_multiple(problem, dataset))
     if problem.has_test_target and kept < min(size, count_tested_samples(problem, problem.evaluated_samples)):
         fix = "for more, raise problem.evaluated_samples"
         notes = [f"the target is measured on the {kept:,} samples of the test stream that are kept in memory: {fix}"]
@@ -98,14 +98,19 @@ def _choose_test_samples(problem: Supervised) -> tuple[torch.Tensor, Read]:
         return subset(len(dataset), most, problem.seed), batches.read
     sample = _draw_fair_sample(problem, dataset)
     if problem._reads_whole_test_set:
-        most = _get_summary_multiple(dataset) * problem.evaluated_samples
+        most = _get_summary_multiple(problem, dataset) * problem.evaluated_samples
         return torch.arange(min(sample.num_read, most)), partial(batches.read_from, InOrder(dataset).read)
     return torch.tensor(sample.positions), partial(batches.read_from, sample.read)
 
 
-def _get_summary_multiple(dataset: Any) -> int:
-    """Return the largest multiple of `evaluated_samples` that the summary uses of a test set."""
-    return FOR_UNKNOWN_LENGTH if isinstance(dataset, Stream) and dataset.length is None else FOR_SUMMARY
+def _get_summary_multiple(problem: Supervised, dataset: Any) -> int:
+    """Return the largest multiple of `evaluated_samples` that the summary uses of a test set.
+
+    A stream is read beyond its `__len__`, as in a plain loop, since that may count batches.
+    """
+    if isinstance(dataset, Stream) and (dataset.length or 0) <= FOR_UNKNOWN_LENGTH * problem.evaluated_samples:
+        return FOR_UNKNOWN_LENGTH
+    return FOR_SUMMARY
 
 
 def _count_test_samples(problem: Supervised) -> int:
@@ -126,8 +131,8 @@ def _draw_fair_sample(problem: Supervised, stream: Stream) -> FairSample:
     """Return the samples of a test stream that the curves use. Each process draws them once."""
     kept = _count_curve_samples(problem)
     if ("fair sample", kept) not in problem._made:
-        most = _get_summary_multiple(stream) * problem.evaluated_samples + 1  # the last shows that there are more
-        problem._made["fair sample", kept] = FairSample(stream, kept, min(most, stream.length or most), problem.seed)
+        most = _get_summary_multiple(problem, stream) * problem.evaluated_samples + 1  # the last shows there are more
+        problem._made["fair sample", kept] = FairSample(stream, kept, most, problem.seed)
     return problem._made["fair sample", kept]
 
 

@@ -50,9 +50,9 @@ class Endless(IterableDataset):
         return cycle(Sorted())
 
 
-class Repeating(Endless):
+class CountingBatches(Sorted):
     def __len__(self) -> int:
-        return SIZE
+        return SIZE // 32
 
 
 class Caching(nn.Linear):
@@ -67,6 +67,24 @@ class Caching(nn.Linear):
             weight = self.weight.clone()
             self.cache = None if self.training else weight
         return nn.functional.linear(features, weight if self.training else self.cache, self.bias)
+
+
+class CachingInBuffer(Caching):
+    def __init__(self) -> None:
+        super().__init__()
+        del self.cache
+        self.register_buffer("cache", None, persistent=False)
+
+
+class Synchronizing(nn.Linear):
+    """Asks for process groups in every pass, as a metric of torchmetrics does."""
+
+    def __init__(self) -> None:
+        super().__init__(4, 2)
+
+    def forward(self, features: torch.Tensor) -> torch.Tensor:
+        torch.distributed.is_initialized()
+        return super().forward(features)
 
 
 class Damaged(TensorDataset):
@@ -102,8 +120,10 @@ def train(setup: Setup, folder: Path) -> tuple[Outcome, nn.Module]:
     [
         ("make_dataset", ()),
         ("Sorted", ()),
-        ("Repeating", ()),
+        ("CountingBatches", ()),
         ("make_dataset", (CACHING,)),
+        ("make_dataset", (f"problem.model={__name__}.CachingInBuffer",)),
+        ("make_dataset", (f"problem.model={__name__}.Synchronizing", "budget.patience=100")),
         pytest.param("Sorted", (*ON_WORKERS, CACHING), marks=pytest.mark.slow),
     ],
 )

@@ -292,7 +292,7 @@ def test_a_baseline_has_the_optimizer_of_its_run(build):
 def test_a_rate_that_no_machine_can_try_is_not_called_searched(build, monkeypatch):
     monkeypatch.setattr(trials.Trials, "_machines", [])  # as for a large model under torchrun
     run = build(f"algorithm=all_reduce {CLUSTER} hardware.num_workers=2 weights.large_bytes=1")
-    with pytest.raises(trials.SearchFailed, match="launcher"):
+    with pytest.raises(trials.SearchFailed, match="torchrun"):
         RunSearch(run, Progress(Terminal())).find_rates(run.settings.target)
 
 

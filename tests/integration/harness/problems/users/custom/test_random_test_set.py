@@ -121,3 +121,14 @@ def test_a_random_transform_is_not_blamed_on_the_collate_fn() -> None:
     assert list_code_caveats(problem) == []
     (caveat,) = list_code_caveats(replace(problem, test_dataset=problem.dataset))
     assert "problem.test_dataset is random" in caveat.sentence
+
+
+def pad_too(samples: list) -> tuple[torch.Tensor, torch.Tensor]:
+    return add_noise([(nn.functional.pad(row, (0, CLASSES - len(row))), label) for row, label in samples])
+
+
+def test_samples_are_not_stacked_if_a_few_of_them_need_padding() -> None:
+    samples = list(zip(FEATURES, LABELS, strict=True))
+    samples[5] = FEATURES[5, :-1], LABELS[5]
+    problem = problem_of(nn.Linear(CLASSES, CLASSES).double(), samples, cross_entropy, collate_fn=f"{__name__}.pad_too")
+    assert find_test_randomness(replace(problem, test_dataset=problem.dataset)) == ("collate_fn", False)
