@@ -19,7 +19,8 @@ def describe_ignored_settings(invocation: Invocation, refuses: bool) -> list[str
 
     Args:
         refuses: whether to raise a `UserError` instead. A further section in the user's own main file stays a note,
-            since the user's application may read it. So does a description.
+            since the user's application may read it. So do a description, and the values of a device file that a
+            machine replaces on purpose, as in the files of `twinclock calibrate`.
     """
     if invocation.hydra.job.config_name is None:  # the caller has composed the configuration from unknown files
         return []
@@ -41,7 +42,8 @@ def describe_ignored_settings(invocation: Invocation, refuses: bool) -> list[str
                 notes.append(sentence)
             elif not _is_read_by_any_option(name, invocation):
                 mistakes.append(sentence)
-        mistakes += _describe_replaced_values(file, files[number + 1 :])
+        is_device_file = file.name.startswith("hardware/") and file.name.count("/") > 1
+        (notes if is_device_file else mistakes).extend(_describe_replaced_values(file, files[number + 1 :]))
     if mistakes and refuses:
         raise UserError(mistakes[0])
     return [*mistakes, *notes]

@@ -81,6 +81,13 @@ def test_a_misspelt_section_of_a_preset_is_refused_and_a_value_for_another_optio
     assert describe() == []
 
 
+def test_a_device_file_may_have_a_value_that_its_machine_replaces(compose):
+    memory = "defaults: [cascade_lake, _self_]\nmemory_policy: interleave"
+    compose({"hardware/memory/mine.yaml": memory}, "hardware=sim_cpu", "hardware/memory=mine")
+    [note] = describe()
+    assert "memory_policy" in note
+
+
 def test_a_preset_may_have_anchors_and_a_description(compose):
     anchors = "rate: &rate 0.05\ncommon:\n  size: &size 8\nalgorithm: {learning_rate: *rate, batch_size: *size}\n"
     compose({"experiment/mine.yaml": GLOBAL + anchors + "description: my first try"}, "experiment=mine")
