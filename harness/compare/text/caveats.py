@@ -18,10 +18,11 @@ from harness.compare.text.placements import describe_placements
 from harness.compare.text.run_caveats import describe_run_caveats
 from harness.compare.text.sentences import counted, join_words, rough_sentence
 from harness.compare.text.simulator import advise_on_other_machines, list_true_twins, needs_calibration
-from harness.compare.text.tuning import COMMAND, TUNE_RATES, find_tune_command
+from harness.compare.text.tuning import COMMAND, TUNE_RATES, find_tune_command, widen_tune_command
 from harness.compare.verdict.repeating import list_target_overrides, repeat_sweep
 from harness.records.time_scale import TIMINGS
 from harness.target import EARLIER_RULE
+from harness.terminal.calls import is_python_caller
 from harness.terminal.commands import typed
 from harness.terminal.speedup import has_users_rate
 
@@ -62,7 +63,10 @@ def _doubt_users_rate(ranked: Sequence[Table]) -> Iterator[Doubt]:
     runs = [run for table in ranked if table.key == TARGET for run in table.runs]
     if any(has_users_rate(run.summary) and COMMAND in run.summary for run in runs):
         command = find_tune_command([run for table in ranked for run in table.runs])
-        fix = TUNE_RATES if command else f"compare the rows with `{typed('tune')}`"
+        if not command and len(runs) == 1:
+            command = widen_tune_command(runs[0].summary[COMMAND], runs[0], runs)
+        tuning = "twinclock.tune" if is_python_caller() else f"`{typed('tune')}`"
+        fix = TUNE_RATES if command else f"compare the rows with {tuning}"
         yield Doubt(UNFAIR_RATE, "learning rate", "another learning rate may change the speedups", fix, command)
 
 
