@@ -77,6 +77,7 @@ def measure_peak_mib(num_ranks: int) -> int:
     parts = {"model": "make_model", "dataset": "make_dataset", "loss": "Perceptual"}
     settings = [f"problem.{key}={__spec__.name}.{name}" for key, name in parts.items()]
     settings += ["problem.minibatch_size=4", "budget.steps=2", f"hardware.num_workers={num_ranks}"]
+    settings.append("algorithm.learning_rate=0.1")  # so that no trial runs
     command = [sys.executable, str(ROOT / "run.py"), *RUN, *settings]
     with TemporaryDirectory() as folder, subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL) as process:
         _, status, usage = os.wait4(process.pid, 0)  # unlike `process.wait`, this also returns the peak memory

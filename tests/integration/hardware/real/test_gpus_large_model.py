@@ -12,7 +12,7 @@ pytestmark = pytest.mark.linux("simulated CUDA devices")
 
 RUN = "algorithm=fsdp algorithm.checkpointing=true algorithm.batch_size=1 baseline=none tracking=files target.loss=null"
 RUN += " problem=transformer_8b problem.dtype=float32 problem.width=128 problem.hidden=256"
-RUN += " problem.heads=2 problem.key_value_heads=2 problem.vocabulary=64 problem.context=8"
+RUN += " problem.heads=2 problem.key_value_heads=2 problem.vocabulary=64 problem.context=8 algorithm.learning_rate=0.01"
 REAL = "problem.fake=false weights.large_bytes=0 budget.observations=1"
 
 
@@ -35,7 +35,7 @@ def test_fsdp_trains_a_model_whose_weights_are_some_times_a_gpus_memory(times, n
         peaks.append(summary(folder)["mem/device_peak_bytes_max"])
 
     model = problem.build_model(torch.device("cpu"), 0)
-    optimizer = torch.optim.SGD(model.parameters(), problem.minibatch_learning_rate)
+    optimizer = torch.optim.SGD(model.parameters(), 0.01)
     for _ in range(2):
         problem.loss(model, torch.arange(num_gpus)).backward()
         optimizer.step()

@@ -49,6 +49,7 @@ def test_an_earlier_run_resumes_with_its_definition_and_is_kept_apart(tmp_path: 
     file = tmp_path / "runs/old/manifest.json"
     manifest = json.loads(file.read_text())
     del manifest["mixed_loss"], manifest["config"]["problem"]["mixed_loss_batch_size"]
+    manifest["versions"]["twinclock"] = "0.12.0"
     file.write_text(json.dumps(manifest))
     assert command("resume=runs/old", "budget.epochs=3", cwd=tmp_path).returncode == 0
     assert round(json.loads(file.with_name("summary.json").read_text())["train/loss"]) == 128

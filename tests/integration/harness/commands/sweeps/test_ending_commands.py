@@ -10,10 +10,10 @@ from commands import python
 SMALL = "problem=digits_mlp problem.hidden_sizes=[16] hardware/compute=fixed hardware=sim_ethernet"
 SERVER = f"{SMALL} algorithm=parameter_server"
 ONE_RATE = f"{SMALL} algorithm=all_reduce algorithm.learning_rate=0.05"
-PERIODS = f"{SMALL} algorithm=local_sgd algorithm.learning_rate=0.7 algorithm.period=2,4"
+PERIODS = f"{SMALL} algorithm=local_sgd algorithm.period=2,4"
 NETWORKS = f"{SERVER} hardware.network.bandwidth_bytes_per_s=1e5,1e8"
 PROBLEMS = SERVER.replace("[16]", "[8],[16]")
-TUNED = f"{SMALL} algorithm=all_reduce,local_sgd"
+TUNED = f"{SMALL} algorithm=all_reduce,local_sgd algorithm.batch_size=64"
 TWINS = "problem=digits_mlp algorithm=all_reduce hardware=cpu,sim_cpu"
 SHORT = "hardware.num_workers=2 target.loss=1.5 budget.epochs=2"
 STUDIES = {  # the command, and the words of the doubt that its `next` command removes

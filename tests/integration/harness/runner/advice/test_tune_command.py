@@ -1,4 +1,4 @@
-"""A sweep at the rate of one worker ends with its own command as a tuning, and with no other advice on the rate."""
+"""A sweep at the user's rate ends with its own command as a tuning, and with no other advice on the rate."""
 
 import shlex
 
@@ -23,6 +23,7 @@ defaults: [custom, _self_]
 model: {_target_: torch.nn.Linear, in_features: 16, out_features: 8}
 dataset: {_target_: largest_feature.data}
 loss: {_target_: torch.nn.CrossEntropyLoss}
+minibatch_learning_rate: 0.1
 """
 SIMULATED = ["hardware=sim_ethernet", "hardware/compute=fixed"]
 
