@@ -24,10 +24,13 @@ _SECRET_KEY = re.compile(  # any value of these keys is a secret
     r"(?:.*_)?(?:password|passwd|pwd|db_pass|passphrase|secret|apikey|(?:access|auth|api)token|authorization"
     r"|(?:api|access|secret|private|account|auth|license|encryption|subscription|wandb|openai)_key)"
 )
-_LOGIN_KEY = re.compile(r"(?:.*_)?(?:auth|credentials?|pat)|pass")  # these and tokens are secrets, unless harmless
+_LOGIN_KEY = re.compile(r"(?:.*_)?(?:auth|credentials?)")  # these and tokens are secrets, unless harmless
 _HARMLESS = re.compile(r"[A-Za-z]{1,8}|\W+|<.*>|\[.*\]|.*\.(?:json|ya?ml)")  # such as cls, |, <s>, [MASK] or a file
-_OTHER_KEY = re.compile(r"(?:.*_)?key")  # it may name a column, so it is a secret only if its value looks random
-_RANDOM = re.compile(r"(?=[a-z]*[A-Z\d])[A-Za-z\d]{20}|(?=\D*\d)[\w-]{30}")
+_OTHER_KEY = re.compile(r"(?:.*_)?(?:key|pat)")  # it may name a column, so only a random value is a secret
+_RANDOM = re.compile(  # a long word, a UUID, or a key of Google's
+    r"(?=[a-z]{0,19}[A-Z\d])[A-Za-z\d]{20}|[\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}|AIza[\w-]{35}"
+)
+_PASS_KEY = re.compile(r"(?:.*_)?pass")  # it may be `forward_pass`, so only a value with a digit is a secret
 _TOKEN_KEY = re.compile(r"(?:(?P<kind>.*)_)?token")
 _OF_TOKENIZERS = re.compile(  # the words that make a key such as `pad_token` name a piece of text
     "pad|padding|bos|eos|sos|eot|eod|unk|unknown|oov|sep|separator|cls|class|mask|blank|start|begin|end|stop|special"
@@ -37,7 +40,8 @@ _INTERPOLATION = r"\$\{[^}]*\}"
 _IN_TEXT = (  # each pattern matches what precedes a secret, and then the secret
     re.compile(rf"(\w://(?:{_INTERPOLATION}|[^/\s:@$])*:)([^/\s]+)(?=@)"),  # the password of an address
     re.compile(r"(https?://)([\w-]{20,})(?=@)"),  # a token in the place of the user's name
-    re.compile(r"(\bBearer )([\w.~+/=-]{12,})"),  # a header of HTTP
+    re.compile(r"(?i)((?:authorization|api-key|-token): (?:\w+ )?)([\w.~+/=-]{8,})"),  # a header of HTTP
+    re.compile(r"(?i)(\bbearer )((?=\S*\d)[\w.~+/=-]{12,})"),  # the value of such a header
 )
 # A key with a value, as in the query of an address or in a database's connection string.
 _ASSIGNMENT = re.compile(r"""(?<![\w-])([\w-]+)=('[^']+'|"[^"]+"|[^\s&;,'"$][^\s&;,'"]*)""")
@@ -59,6 +63,8 @@ def is_secret(key: str, value: str) -> bool:
         return False
     if _SECRET_KEY.fullmatch(name):
         return True
+    if _PASS_KEY.fullmatch(name):
+        return any(map(str.isdigit, value))
     return bool(_RANDOM.search(value)) if _OTHER_KEY.fullmatch(name) else not _HARMLESS.fullmatch(value)
 
 
@@ -67,7 +73,7 @@ def _may_name_secret(key: str) -> bool:
     name = _spell_name(key)
     if token := _TOKEN_KEY.fullmatch(name):
         return not any(map(_OF_TOKENIZERS.fullmatch, (token["kind"] or "").split("_")))
-    return any(pattern.fullmatch(name) for pattern in (_SECRET_KEY, _LOGIN_KEY, _OTHER_KEY))
+    return any(pattern.fullmatch(name) for pattern in (_SECRET_KEY, _LOGIN_KEY, _OTHER_KEY, _PASS_KEY))
 
 
 @lru_cache(4096)
@@ -84,7 +90,7 @@ def hide_value(key: str, value: Any) -> Any:
         return value
     if is_secret(key, value) and "${" not in value:
         return _refer_to(value)
-    if "@" in value or "Bearer " in value:
+    if "@" in value or " " in value:
         for pattern in _IN_TEXT:
             value = pattern.sub(lambda match: match[0] if "${" in match[2] else match[1] + _refer_to(match[2]), value)
     return _ASSIGNMENT.sub(_hide_assignment, value) if "=" in value else value
@@ -158,7 +164,9 @@ def may_have_secret(argument: str) -> bool:
         return False
     has_address = "//" in argument and ("@" in argument or "?" in argument)
     return (
-        has_address or "Bearer" in argument or any(map(_may_name_secret, re.findall(r"([\w-]+)\s*\\?[=:]", argument)))
+        has_address
+        or "bearer" in argument.lower()
+        or any(map(_may_name_secret, re.findall(r"([\w-]+)\s*\\?[=:]", argument)))
     )
 
 

@@ -42,22 +42,38 @@ def describe_ignored_settings(invocation: Invocation, refuses: bool) -> list[str
                 notes.append(sentence)
             elif not _is_read_by_any_option(name, invocation):
                 mistakes.append(sentence)
-        is_device_file = file.name.startswith("hardware/") and file.name.count("/") > 1
-        (notes if is_device_file else mistakes).extend(_describe_replaced_values(file, files[number + 1 :]))
+        for later in files[number + 1 :]:
+            kind = notes if _is_machines_choice(file, later) else mistakes
+            kind += _describe_replaced_values(file, later)
     if mistakes and refuses:
         raise UserError(mistakes[0])
     return [*mistakes, *notes]
 
 
+def _is_machines_choice(file: MergedFile, later: MergedFile) -> bool:
+    """Return whether a file describes a device, such as hardware/memory/mine, and a later one its machine."""
+    return (
+        file.name.startswith("hardware/") and file.name.count("/") > 1 and later.name.rpartition("/")[0] == "hardware"
+    )
+
+
+def _is_misspelt(name: str, file: MergedFile) -> bool:
+    """Return whether a top-level name has a dot or a slash, or resembles a known name that its file lacks."""
+    lacking = [known for known in (*_list_known_names(), "defaults") if known not in file.top_names]
+    return "." in name or "/" in name or bool(get_close_matches(name, lacking, cutoff=0.8))
+
+
 def _is_template(name: str, file: MergedFile) -> bool:
-    """Return whether a top-level name defines a YAML anchor, and is no misspelling of a name that runs read."""
-    return name in file.anchoring_names and not get_close_matches(name, _list_known_names(), cutoff=0.8)
+    """Return whether a top-level name is there to define a YAML anchor."""
+    return name in file.anchoring_names and not _is_misspelt(name, file)
 
 
 def _is_description(name: str, file: MergedFile) -> bool:
-    """Return whether a top-level value is a list, such as `tags`, or several words. No setting takes these."""
+    """Return whether a top-level name describes its file, by a list of tags or by a text of several words."""
     value = file.values.get(name)
-    return isinstance(value, list) or (isinstance(value, str) and " " in value.strip() and "${" not in value)
+    is_tags = isinstance(value, list) and all(isinstance(tag, str) for tag in value)
+    is_prose = isinstance(value, str) and " " in value.strip() and "${" not in value
+    return (is_tags or is_prose) and not _is_misspelt(name, file)
 
 
 def _is_read_by_any_option(name: str, invocation: Invocation) -> bool:
@@ -100,14 +116,13 @@ def _suggest_key(name: str) -> str:
     return f"did you mean {close}?" if close else "move it into the section that it belongs to, or remove it"
 
 
-def _describe_replaced_values(file: MergedFile, later_files: Sequence[MergedFile]) -> Iterator[str]:
-    """Yield a note for each file of conf/ that is merged after a user's file, and replaces values of it."""
-    for later in later_files:
-        keys = [key for key, value in file.values.items() if later.values.get(key, value) != value]
-        if keys and later.is_ours and not later.is_preset:
-            is_main = later.name == "config"
-            fix = "set that in a file of experiment/" if is_main else "put `_self_` last in its `defaults`"
-            yield f"{file.place} sets {', '.join(keys)}, which conf/{later.name}.yaml then replaces: {fix}"
+def _describe_replaced_values(file: MergedFile, later: MergedFile) -> list[str]:
+    """Return a sentence if a file of conf/ that is merged after a user's file replaces values of it."""
+    keys = [key for key, value in file.values.items() if later.values.get(key, value) != value]
+    if not keys or not later.is_ours or later.is_preset:
+        return []
+    fix = "set that in a file of experiment/" if later.name == "config" else "put `_self_` last in its `defaults`"
+    return [f"{file.place} sets {', '.join(keys)}, which conf/{later.name}.yaml then replaces: {fix}"]
 
 
 def _describe_misnamed_files(invocation: Invocation) -> Iterator[str]:

@@ -26,6 +26,7 @@ from harness.records.secret_values import hide_arguments, reveal_secrets
 from harness.settings.arguments import is_override, of_hydra
 from harness.settings.folders import SWEEP_FILE, folders, shown
 from harness.settings.saved_command import SavedCommand
+from twinclock_imports import VERSION
 
 KEY = "resume="
 ONLY_LIKE = "hydra.sweeper.only_like"  # limits an extension to further seeds of some jobs
@@ -121,6 +122,10 @@ def save_sweep(directory: Path, arguments: Sequence[str], jobs: Sequence[SavedJo
     # Hydra has resolved the environment variables in `hydra.sweeper.params`, so the jobs are scrubbed of secrets.
     content["jobs"] = [asdict(SavedJob(list(map(scrubbed, job.overrides)), scrubbed(job.folder))) for job in jobs]
     path = directory / SWEEP_FILE
+    content[formats.SWEEP_RELEASE] = VERSION
+    with suppress(UserError):  # a new sweep has no file yet
+        earlier = formats.read_command_file(path, formats.SWEEP_FORMAT)
+        content[formats.SWEEP_RELEASE] = earlier.get(formats.SWEEP_RELEASE)
     try:
         directory.mkdir(parents=True, exist_ok=True)
         replace_text(path, to_json(content, indent=2) + "\n")

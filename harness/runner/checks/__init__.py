@@ -8,9 +8,10 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 from harness.errors import UserError
-from harness.records.migrations.formats import read_release
-from harness.records.record import Record, has_run
+from harness.records.migrations.formats import SWEEP_FORMAT, SWEEP_RELEASE, read_command_file
+from harness.records.record import has_run
 from harness.runner.setup import Setup
+from harness.settings.folders import SWEEP_FILE
 
 Findings = Sequence[str | Setup]
 Check = Callable[[Setup], Findings]
@@ -36,14 +37,10 @@ def refuse_new_run(setup: Setup, sentence: str) -> list[str]:
 
 
 def continues_stored_work(setup: Setup) -> bool:
-    """Return whether a run is resumed, or belongs to a sweep or tuning in which it has predecessors."""
+    """Return whether a run is resumed, takes the settings of a stored job, or is part of a sweep from before 0.23."""
     invocation = setup.invocation
     if invocation.sibling is not None or (invocation.has_directory and has_run(invocation.directory)):
         return True
-    return invocation.sweep is not None and _has_old_job(Path(invocation.sweep.directory))
-
-
-def _has_old_job(sweep_folder: Path) -> bool:
-    """Return whether the oldest job of a sweep comes from a release that has refused less."""
-    files = sorted(sweep_folder.glob("*/manifest.json"), key=lambda file: file.stat().st_mtime)
-    return bool(files) and read_release(Record(files[0].parent).manifest()) < (0, 23)
+    if invocation.sweep is None or not (file := Path(invocation.sweep.directory, SWEEP_FILE)).is_file():
+        return False
+    return not read_command_file(file, SWEEP_FORMAT).get(SWEEP_RELEASE)

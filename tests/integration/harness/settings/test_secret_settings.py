@@ -71,6 +71,8 @@ def list_leaks():
         ("url", "https://host.invalid/rows?key={}&page=2", "0123456789abcdef0123456789abcdef"),
         ("key", "{}", "00000000-1111-2222-3333-444444444444"),
         ("header", "Authorization: Bearer {}", "made-up-0123456789"),
+        ("header", "X-API-Key: {}", "made-up-key"),
+        ("smtp_pass", "{}", "made-up-9"),
         ("dsn", "Server=x;Uid=me;Pwd={};", "made-up"),
         ("dsn", "user=me password='{}'", "made up"),
     ],
@@ -80,7 +82,16 @@ def test_other_spellings_of_credentials_are_hidden(key, text, secret):
     assert secret not in hidden and reveal_secrets(hidden) == text.format(secret)
 
 
-@pytest.mark.parametrize("setting", ["readout_token=cls", "token=char", "auth=none", "label_key=fine_label_name_v2"])
+@pytest.mark.parametrize(
+    "setting",
+    [
+        "readout_token=cls",
+        "token=char",
+        "auth=none",
+        "key=annotations_fine_grained_level_2_label",
+        "file_pat=train_1.csv",
+    ],
+)
 def test_a_plain_word_is_no_secret(setting):
     assert hide_arguments([f"+problem.model.{setting}"]) == [f"+problem.model.{setting}"]
 
@@ -114,13 +125,14 @@ def test_a_sweep_records_no_secret_and_is_extended_with_it():
 @pytest.mark.slow
 def test_the_remaining_jobs_of_an_old_sweep_are_not_refused_for_an_unread_setting():
     run("-m", *RUN, *SAVING, TOKEN, "seed=0")
-    [file] = Path("runs").glob("sweeps/*/*/manifest.json")
-    manifest = json.loads(file.read_text())
-    manifest["versions"]["twinclock"] = "0.22.0"
-    file.write_text(json.dumps(manifest))
+    [file] = Path("runs").glob("sweeps/*/sweep.json")
+    content = json.loads(file.read_text())
+    del content["release"]
+    file.write_text(json.dumps(content))
     Path("study/algorithm").mkdir()
     Path("study/algorithm/all_reduce.yml").touch()
-    assert "is not read" in run(*RUN, TOKEN, status=1)
+    run("-m", *RUN, *SAVING, TOKEN, "seed=0,1", "runs_dir=new", status=1)
+    assert not list(Path("new").rglob("history.jsonl"))  # a new sweep trains none of its jobs
     assert "is not read" in run("-m", "resume=last", *RUN, *SAVING, TOKEN, "seed=0,1")
 
 

@@ -81,6 +81,18 @@ def test_a_misspelt_section_of_a_preset_is_refused_and_a_value_for_another_optio
     assert describe() == []
 
 
+@pytest.mark.parametrize("line", ["default: [_self_]", "problem.hidden_sizes: [16]", "hidden_sizes: [16]"])
+def test_a_misplaced_list_is_refused(compose, line):
+    compose({"experiment/mine.yaml": GLOBAL + line}, "experiment=mine")
+    with pytest.raises(UserError, match="nothing reads"):
+        describe()
+
+
+def test_an_anchor_may_be_named_like_the_section_that_uses_it(compose):
+    compose({"experiment/mine.yaml": GLOBAL + "_budget: &short {epochs: 2}\nbudget: *short"}, "experiment=mine")
+    assert describe() == []
+
+
 def test_a_device_file_may_have_a_value_that_its_machine_replaces(compose):
     memory = "defaults: [cascade_lake, _self_]\nmemory_policy: interleave"
     compose({"hardware/memory/mine.yaml": memory}, "hardware=sim_cpu", "hardware/memory=mine")
