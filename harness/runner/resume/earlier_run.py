@@ -33,7 +33,7 @@ from harness.settings.defaults import Defaults
 from harness.settings.folders import shown
 from harness.settings.from_environment import Key, dotted, has_other_text, is_hidden, stands_for
 from harness.settings.invocation import Invocation
-from harness.state.weights import delete_weights
+from harness.state.weights import set_weights_aside
 from harness.terminal.commands import typed
 
 
@@ -176,8 +176,8 @@ def choose_action(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal
         if not has_ended and CheckpointFolder(directory).latest():
             return "resume"
         CheckpointFolder(directory).delete()
+        set_weights_aside(directory)
         earlier.clear()
-        delete_weights(directory)
         return "start"
     # Case 3: any other command finds a run in its folder.
     continues = is_asked or is_restart

@@ -121,6 +121,15 @@ def test_they_do_not_hide_the_checkpoint_of_a_resumed_run(tmp_path):
     assert (tmp_path / "run/weights-aside-1/model.safetensors").exists()
 
 
+@pytest.mark.slow
+def test_a_resumed_sweep_moves_them_aside_when_it_starts_a_job_again(tmp_path):
+    write_study(tmp_path, CODE)
+    settings = RUN.replace("hydra.run.dir=run", "hardware=sim_ethernet")
+    for arguments in ([*CHOICES, *settings.split()], ["resume=last"]):
+        assert command("-m", *arguments, cwd=tmp_path, CRASH="1").returncode == 1
+    assert list(tmp_path.glob("runs/sweeps/*/*/weights-aside-1/model.safetensors"))
+
+
 INTERRUPT_AGAIN = """
 import harness.runner.{module}
 def interrupt(*arguments):
