@@ -12,7 +12,7 @@ target: null  # the key or position of the target; null for the last of a tuple,
 user: null  # for algorithm/partition=by_user and data=by_user: the key or position of a sample's user, which is then neither input nor target; or a function that returns it
 counting: auto  # whether ignored labels are counted: auto if inspected samples have some; always; forward: always, and micro-batches by an extra forward pass; never: weight parts by their samples, as torch's DDP does (docs/reference/models.md)
 tensor_plan: {}  # for tensor parallelism: {module name: style}, with styles such as column or row (docs/guides/splitting.md)
-evaluated_samples: 1024  # curves are measured on at most this many samples of each dataset, a fixed random subset; of a training stream, the first; of the test set, the summary uses up to 256 times as many (64 without __len__), and a target on eval/* 64 times
+evaluated_samples: 1024  # curves are measured on at most this many samples of each dataset, a fixed random subset; of a training stream, the first; of the test set, the summary uses up to 256 times as many (64 times for a stream, unless its __len__ is greater; a stream is read to its end, or until it begins again), and a target on eval/* 64 times
 mixed_loss_batch_size: null  # a loss that adds means and sums is evaluated in batches of this size; null for minibatch_size
 epoch_samples: null  # the samples of a stream that count as an epoch; null for its __len__ (docs/guides/data.md)
 seed: 0  # seed of that subset, and of the global generators while a dataset is made or a stream is read

@@ -5,7 +5,7 @@
 | the curves | 1 |
 | the curves of a run whose target is on the test set | `FOR_TARGET` |
 | the summary, which has the metrics of the final model | `FOR_SUMMARY` |
-| the summary, if the test set is a user's stream that states no greater length | `FOR_UNKNOWN_LENGTH` |
+| the summary, for a user's stream without a length, or with a length below this limit | `FOR_UNKNOWN_LENGTH` |
 
 A small subset is enough for a curve, but not for a target. On 1,024 samples an accuracy is off by about a point, which
 can move the time to that accuracy by a third. All seeds share this error, so no interval would show it.

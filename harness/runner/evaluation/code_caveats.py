@@ -23,7 +23,8 @@ def list_code_caveats(problem: Problem) -> list[Caveat]:
     setting = find_test_randomness(problem).setting if isinstance(problem, Supervised) else ""
     if setting:
         sentence = f"problem.{setting} is random, so eval/* are measured on augmented test samples"
-        caveats.append(Caveat("evaluation", sentence, "give the test set no random transform"))
+        fix = "set problem.test_collate_fn" if setting == "collate_fn" else "give the test set no random transform"
+        caveats.append(Caveat("evaluation", sentence, fix))
     return caveats
 
 

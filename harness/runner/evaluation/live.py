@@ -120,8 +120,6 @@ class Live(Monitor):
             evaluated=self._points,
         )
         self._probing: ThreadPoolExecutor | None = None  # the thread of `_run_in_another_thread`
-        if setup.hardware.kind == "simulated":  # a thread that starts later would count as one of a rank
-            self._run_in_another_thread(lambda: None)
         # Workers that wait for each evaluation see by themselves when the patience has run out.
         self._patience = None if self._steers else setup.settings.patience
         self._feedback = Feedback([], None)
@@ -171,6 +169,8 @@ class Live(Monitor):
 
     def begin(self, attempt: Attempt) -> None:
         """Prepare for an execution. A resumed run continues after the rows up to its checkpoint."""
+        if self._setup.hardware.kind == "simulated":  # a later thread would be taken for one that a rank has started
+            self._run_in_another_thread(lambda: None)
         self._attempt = attempt
         self.began_host_s = None
         self.measured.restart(attempt.counted.curves if attempt.counted else ())

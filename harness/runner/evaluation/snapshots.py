@@ -167,8 +167,9 @@ def _keep_attributes(models: Sequence[nn.Module]) -> Iterator[None]:
         for model in models:
             stack.enter_context(KeptAttributes(list_owners(model, "model"), tensors_too=False))
             for module in model.modules():
-                for name, buffer in module._buffers.items():  # a cache may be a buffer that begins as None
-                    stack.callback(module._buffers.__setitem__, name, buffer)
+                if isinstance(module._buffers, dict):  # TorchScript's tables are no dicts
+                    stack.callback(module._buffers.update, dict(module._buffers))
+                    stack.callback(module._buffers.clear)  # a cache may be a new buffer, or one that begins as None
         yield
 
 

@@ -204,9 +204,7 @@ def _try_briefly(trials: Trials, label: str, target: Target, rate: float) -> Rac
     try:
         return RaceWinner(trials.run_briefly(search, label).rate / BRIEF_MARGIN, is_brief=True)
     except NoTrials:
-        raise SearchFailed(
-            "this model's trials need the run's hardware, on which torchrun or Slurm starts only the run"
-        ) from None
+        raise SearchFailed("torchrun and Slurm cannot run trials, and this model cannot have them simulated") from None
 
 
 def _count_short_steps(setup: Setup) -> int:

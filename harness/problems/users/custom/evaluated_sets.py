@@ -25,10 +25,12 @@ from harness.problems.users.custom.evaluation import measure
 from harness.problems.users.custom.first_batch import try_first_batch
 from harness.problems.users.custom.random_test_set import find_test_randomness
 from harness.state.batch_objects import unwrap_row
+from harness.state.fingerprints import take_fingerprint
 
 if TYPE_CHECKING:
     from harness.problems.users.custom.supervised import Supervised
 
+_REPEATED = 32  # a test stream has begun again if this many samples after its length are repetitions
 EVALUATION_BYTES = 2**24  # a batch of evaluation grows until its forward pass allocates this much
 KEPT_BYTES = 2**30  # of a test stream, a target keeps no more than this beyond `evaluated_samples`
 
@@ -106,7 +108,7 @@ def _choose_test_samples(problem: Supervised) -> tuple[torch.Tensor, Read]:
 def _get_summary_multiple(problem: Supervised, dataset: Any) -> int:
     """Return the largest multiple of `evaluated_samples` that the summary uses of a test set.
 
-    A stream is read beyond its `__len__`, as in a plain loop, since that may count batches.
+    A stream that does not begin again is read beyond its `__len__`, since that may count batches.
     """
     if isinstance(dataset, Stream) and (dataset.length or 0) <= FOR_UNKNOWN_LENGTH * problem.evaluated_samples:
         return FOR_UNKNOWN_LENGTH
@@ -132,8 +134,20 @@ def _draw_fair_sample(problem: Supervised, stream: Stream) -> FairSample:
     kept = _count_curve_samples(problem)
     if ("fair sample", kept) not in problem._made:
         most = _get_summary_multiple(problem, stream) * problem.evaluated_samples + 1  # the last shows there are more
-        problem._made["fair sample", kept] = FairSample(stream, kept, most, problem.seed)
+        stated = min(most, stream.length or most)
+        sample = FairSample(stream, kept, min(most, stated + 1), problem.seed)
+        if stated < min(most, sample.num_read):  # the stream goes on after its length
+            sample = FairSample(stream, kept, stated if _begins_again(stream, stated) else most, problem.seed)
+        problem._made["fair sample", kept] = sample
     return problem._made["fair sample", kept]
+
+
+def _begins_again(stream: Stream, length: int) -> bool:
+    """Return whether the first samples after a stream's length are earlier ones, in any order."""
+    fingerprints: list[int] = []
+    cursor = stream.open_cursor()
+    cursor.visit_first_pass(length + _REPEATED, lambda sample: fingerprints.append(take_fingerprint(sample)))
+    return set(fingerprints[length:]) <= set(fingerprints[:length])
 
 
 def _choose_batch_size(problem: Supervised) -> int:

@@ -16,6 +16,8 @@ import torch
 from harness.environment.torch_private import tree_map, tree_structure
 from harness.errors import guard_optional_check
 from harness.problems.dry_runs import cached_on_problem, dry_run_model, on_dry_run_device
+from harness.problems.evaluation.classes import subset
+from harness.problems.evaluation.tested_samples import count_tested_samples
 from harness.problems.streams.samples import copied
 from harness.problems.users.custom.batches import Batches
 from harness.problems.users.custom.first_batch import has_broadcast
@@ -28,7 +30,7 @@ if TYPE_CHECKING:
     from harness.problems.users.custom.supervised import Supervised
 
 _SAMPLES = 4  # the size of the batch that is tried; its samples are spread evenly over the test set
-_STACKED = 256  # the samples that must have one shape, since a `collate_fn` may pad only a few
+_STACKED = 64  # this many samples are stacked at a time, to test that they have one shape
 _TRIES = 16  # an augmentation may apply only to some batches
 _SHIFT = 0.3  # the mean of stacked values may lie this many standard deviations outside those of augmented batches
 _SPREAD = 1.25  # and their standard deviation may be off by this factor
@@ -55,7 +57,7 @@ def find_test_randomness(problem: Supervised) -> Randomness:
         return Randomness()
     with guard_optional_check():
         batches = problem._batches("test_dataset")
-        indices = _spread_indices(batches, _SAMPLES)
+        indices = sorted({number * (len(batches.dataset) - 1) // (_SAMPLES - 1) for number in range(_SAMPLES)})
         if not _is_random(lambda: batches.read(indices)):
             return Randomness()
         with forked_generators(0):
@@ -71,15 +73,13 @@ def find_test_randomness(problem: Supervised) -> Randomness:
     return Randomness()  # the test has failed, and the guard has suppressed its error
 
 
-def _spread_indices(batches: Batches, count: int) -> list[int]:
-    return sorted({number * (len(batches.dataset) - 1) // (count - 1) for number in range(count)})
-
-
 def _can_stack(problem: Supervised, batches: Batches, samples: list[Any], indices: list[int]) -> bool:
     """Return whether stacked samples can take the place of the batch that `collate_fn` makes of them."""
     with suppress(Exception):  # the user's code may raise anything
         stacked = replace(batches, collate_fn=None).collate(list(map(copied, samples)), indices)
-        replace(batches, collate_fn=None).read(_spread_indices(batches, _STACKED))
+        most = count_tested_samples(problem, problem.evaluated_samples)
+        for chunk in subset(len(batches.dataset), most, problem.seed).split(_STACKED):  # the samples of the curves
+            replace(batches, collate_fn=None).read([0, *chunk.tolist()])  # `collate_fn` may pad only a few of them
         augmented = []
         for seed in range(_TRIES):
             with forked_generators(seed):

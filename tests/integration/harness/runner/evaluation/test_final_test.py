@@ -29,6 +29,7 @@ FEATURES = torch.randn(SIZE, 4, dtype=torch.float64, generator=torch.Generator()
 FEATURES = FEATURES[FEATURES[:, 0].argsort()]
 LABELS = (FEATURES[:, 0] > 0).long()  # sorted by class
 ON_WORKERS = "hardware=cpu", "evaluate_on=workers"
+WITH_FAULT = "hardware/compute=fixed", "checkpoint.every_epochs=0.1", "faults.times_s=[0.002]"
 CACHING = f"problem.model={__name__}.Caching"
 
 
@@ -48,6 +49,11 @@ class Sorted(IterableDataset):
 class Endless(IterableDataset):
     def __iter__(self) -> Iterator:
         return cycle(Sorted())
+
+
+class Repeating(Endless):
+    def __len__(self) -> int:
+        return SIZE
 
 
 class CountingBatches(Sorted):
@@ -74,6 +80,16 @@ class CachingInBuffer(Caching):
         super().__init__()
         del self.cache
         self.register_buffer("cache", None, persistent=False)
+
+
+class CachingInNewBuffer(nn.Linear):
+    def __init__(self) -> None:
+        super().__init__(4, 2)
+
+    def forward(self, features: torch.Tensor) -> torch.Tensor:
+        if not self.training and not hasattr(self, "cache"):
+            self.register_buffer("cache", self.weight.clone(), persistent=False)
+        return nn.functional.linear(features, self.weight if self.training else self.cache, self.bias)
 
 
 class Synchronizing(nn.Linear):
@@ -120,10 +136,13 @@ def train(setup: Setup, folder: Path) -> tuple[Outcome, nn.Module]:
     [
         ("make_dataset", ()),
         ("Sorted", ()),
+        ("Repeating", ()),
         ("CountingBatches", ()),
+        ("make_dataset", (f"problem.model={__name__}.CachingInNewBuffer",)),
         ("make_dataset", (CACHING,)),
         ("make_dataset", (f"problem.model={__name__}.CachingInBuffer",)),
         ("make_dataset", (f"problem.model={__name__}.Synchronizing", "budget.patience=100")),
+        ("make_dataset", (f"problem.model={__name__}.Synchronizing", "budget.patience=100", *WITH_FAULT)),
         pytest.param("Sorted", (*ON_WORKERS, CACHING), marks=pytest.mark.slow),
     ],
 )
