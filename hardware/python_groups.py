@@ -3,7 +3,6 @@
 The groups of real workers and those of simulated ranks both use these functions, so that they accept the same calls.
 """
 
-import inspect
 import sys
 from collections.abc import Callable, Iterable
 from datetime import timedelta
@@ -15,6 +14,7 @@ from torch import Tensor
 
 from harness.environment.patching import patch
 from harness.environment.torch_private import is_traceable_wrapper_subclass_type
+from harness.signatures import read_signature
 
 METERED = "metered"  # the name of the backend of real workers
 SIMULATED = "simulated"  # the name of the backend of simulated ranks
@@ -116,7 +116,7 @@ def _adapt_new_group() -> None:
     A group of torch's own would not be measured on real workers, and would block a simulation for ever.
     """
     original = dist.new_group
-    signature = inspect.signature(original)
+    signature = read_signature(original)
 
     @wraps(original)
     def new_group(*args: Any, **kwargs: Any) -> Any:

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import MISSING, Field, fields, is_dataclass
 from enum import Enum
 from pathlib import Path
-from typing import Any, get_type_hints
+from typing import Any
 
 import yaml
 from omegaconf import OmegaConf
@@ -129,7 +129,7 @@ class _Classes:
         for cls in self.by_name.values():
             for base in cls.__mro__:
                 if not _is_importable(base):
-                    hints = get_type_hints(base, include_extras=True)
+                    hints = hints_of(base)
                     annotations[base] = {name: hints[name] for name in sorted(annotated_in(base))}
         return annotations
 
@@ -149,7 +149,7 @@ def _describe_option(algorithm: Any, classes: _Classes) -> dict[str, Any]:
         default = _get_default(by_name[name])
         value = default if algorithm is cls else getattr(algorithm, name)  # `algorithm` is a class or an instance
         described = _describe_value(value, classes, f"algorithm.{key}") if value is not MISSING else MISSING
-        group, option = _find_group(cls, name, usual_option)
+        group, option = _find_group(cls, by_name[name], usual_option)
         if group and (value is MISSING or value == default):
             # An unchanged part goes into the defaults list, so that "algorithm/optimizer=adam" can replace it.
             # If the option would build another part, the entry is None, and the class's own default applies.
@@ -174,17 +174,21 @@ def _read_usual_option(cls: type) -> dict[str, Any]:
     return plain(CONF / "algorithm" / f"{USUAL_OPTION}.yaml")
 
 
-def _find_group(cls: type, name: str, usual_option: dict[str, Any]) -> tuple[str, str]:
+def _find_group(cls: type, field: Field, usual_option: dict[str, Any]) -> tuple[str, str]:
     """Return a field's entry in a defaults list, such as ("optimizer@outer", "sgd"); ("", "") if it has no group."""
-    hint = hints_of(cls)[name]
-    if not is_dataclass(hint):
+    hint = hints_of(cls)[field.name]
+    name = field.name
+    kind = getattr(hint, "__name__", "")
+    if hint is Any:  # only type checkers may have imported the part's class, so its name has to do
+        kind = getattr(field.type, "__forward_arg__", field.type)
+    if not is_dataclass(hint) and kind not in PARTS:
         return "", ""
     for entry in usual_option.get("defaults", []):
         if isinstance(entry, dict):
             ((key, option),) = entry.items()
             if key.rpartition("@")[2] == name:  # a key is "group@field", or only "group" if the field has that name
                 return key, option
-    group, option = PARTS.get(getattr(hint, "__name__", ""), ("", ""))
+    group, option = PARTS.get(kind, ("", ""))
     return (group if group in ("", name) else f"{group}@{name}"), option
 
 

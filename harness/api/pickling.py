@@ -5,7 +5,7 @@ A class or function of a notebook or script is stored as bytecode, which only th
 
 import dataclasses
 import pickle
-from annotationlib import Format, ForwardRef, get_annotations
+from annotationlib import Format, ForwardRef, get_annotations  # noqa: TID251
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial

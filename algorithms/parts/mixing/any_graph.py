@@ -7,7 +7,6 @@ shuffled over its nodes. A single graph may be disconnected then, as long as all
 Loops and repeated edges change nothing. The weights of edges always come from `weighting`.
 """
 
-import inspect
 from abc import abstractmethod
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
@@ -22,6 +21,7 @@ from algorithms.parts.mixing.matrices import Mixing
 from harness.environment.sizes import MIXED_GRAPHS
 from harness.errors import UserError, require
 from harness.rules import Count, Natural
+from harness.signatures import read_signature
 from harness.state.random_streams import forked_generators
 
 Graph = list[set[int]]  # for each node, the nodes that it sends to
@@ -139,7 +139,7 @@ class Networkx(DrawnGraphs):
         ranks = {node: rank for rank, node in enumerate(nodes)}
         edges = [(ranks[sender], ranks[receiver]) for sender, receiver in drawn.edges()]
         graph = _join_nodes(num_workers, edges, drawn.is_directed())
-        is_random = "seed" in inspect.signature(self._find_function()).parameters
+        is_random = "seed" in read_signature(self._find_function()).parameters
         return graph if is_random else self._shuffle_nodes(graph, random)
 
     @override
@@ -160,7 +160,7 @@ class Networkx(DrawnGraphs):
     def _call_generator(self, num_workers: int, seed: int) -> Any:
         """Return the generator's networkx graph, which has a node for each worker."""
         function = self._find_function()
-        parameters = inspect.signature(function).parameters
+        parameters = read_signature(function).parameters
         source = f"{_GENERATOR}={self.generator}"
         arguments = dict(self.arguments)
         rule = "must be left out: set algorithm.mixing.seed"

@@ -3,7 +3,6 @@
 Muon skips embeddings, a last linear layer with an output for each token, and the matrices that match `adamw_names`.
 """
 
-import inspect
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pkgutil import resolve_name
@@ -17,6 +16,7 @@ from algorithms.parts.optimizers.built_in import Adam, Optimizer
 from algorithms.parts.optimizers.parameter_groups import matches
 from harness.errors import require
 from harness.rules import BelowOne, Count, Positive, optional
+from harness.signatures import read_signature
 
 _ELEMENTWISE = ("ASGD", "Adadelta", "Adagrad", "Adam", "AdamW", "Adamax", "NAdam", "RAdam", "RMSprop", "Rprop", "SGD")
 
@@ -64,7 +64,7 @@ class TorchOptimizer(Optimizer):
         kind = optimizer_class(self.name)
         # YAML has only lists, where optimizers take tuples such as `betas`.
         options = {key: tuple(value) if isinstance(value, list) else value for key, value in self.options.items()}
-        if self.weight_decay or "weight_decay" in inspect.signature(kind).parameters:  # some classes take none
+        if self.weight_decay or "weight_decay" in read_signature(kind).parameters:  # some classes take none
             options["weight_decay"] = self.weight_decay
         return kind(parameters, lr=learning_rate, **options)
 
@@ -124,7 +124,7 @@ def settings_of(target: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
     kind = optimizer_class(target)
     if kind is None:
         return {}
-    default = getattr(inspect.signature(kind).parameters.get("weight_decay"), "default", 0.0)  # of torch's class
+    default = getattr(read_signature(kind).parameters.get("weight_decay"), "default", 0.0)  # of torch's class
     # These arguments become fields of `TorchOptimizer`. All others, except Hydra's keys, are options of torch's class.
     fields: dict[str, Any] = {"weight_decay": default if isinstance(default, int | float) else 0.0, "groups": []}
     fields |= {key: arguments[key] for key in ("weight_decay", "groups", "per_tensor") if key in arguments}

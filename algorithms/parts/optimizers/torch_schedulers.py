@@ -45,6 +45,7 @@ from harness.errors import UserError, require
 from harness.problems.named.targets import imported, make, make_function, reported
 from harness.problems.outline import shapes_of
 from harness.rules import optional
+from harness.signatures import read_signature
 from harness.target import is_rising
 
 if TYPE_CHECKING:
@@ -228,7 +229,7 @@ class Scheduler:
         options |= {key: defaults[key] for key in left_out if key in _inspect_parameters(schedule.name)}
         with reported(f"{self._what} cannot be made", "correct its arguments"):
             scheduler = self._resolve_argument({**options, "_target_": schedule.name}, optimizer)
-            step_parameters = inspect.signature(scheduler.step).parameters
+            step_parameters = read_signature(scheduler.step).parameters
             needs = [name for name, parameter in step_parameters.items() if _is_needed(parameter)]
             optimizer.step()  # otherwise torch warns that `scheduler.step()` came before `optimizer.step()`
         self._check_step_arguments(needs)
@@ -306,7 +307,7 @@ def makes_scheduler(name: str) -> bool:
 
 
 def _inspect_parameters(name: str) -> Mapping[str, inspect.Parameter]:
-    return inspect.signature(resolve_name(name)).parameters
+    return read_signature(resolve_name(name)).parameters
 
 
 def _is_needed(parameter: inspect.Parameter) -> bool:

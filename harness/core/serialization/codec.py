@@ -13,12 +13,13 @@ from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import Any, get_args, get_type_hints
+from typing import Any, get_args
 
 import numpy as np
 import torch
 
 from harness.errors import WorkerFailed
+from harness.rules import hints_of
 
 _LENGTH = struct.Struct("<q")
 _SCALARS = {type(None), bool, int, float, str}
@@ -78,7 +79,7 @@ class Decoder:
             if isinstance(hint, type) and _name(hint) not in classes:
                 if is_dataclass(hint) or hasattr(hint, "_fields"):  # a named tuple has `_fields`
                     classes[_name(hint)] = hint
-                    hints += get_type_hints(hint).values()
+                    hints += hints_of(hint).values()
                 elif issubclass(hint, BaseException) and hint in self._kinds:
                     classes[_name(hint)] = hint
         return classes

@@ -20,6 +20,7 @@ from torch.overrides import TorchFunctionMode
 
 from harness.inspection.eager import eager
 from harness.inspection.losses.sites import Site, Sites, caller
+from harness.signatures import read_signature
 
 Kind = Literal["mean", "sum", "divisor"]
 
@@ -269,4 +270,4 @@ def _is_mask(index: Any) -> bool:
     return isinstance(index, Tensor) and index.dtype == torch.bool
 
 
-_signature = cache(inspect.signature)
+_signature = cache(read_signature)

@@ -21,6 +21,7 @@ from torch import Tensor
 from harness.environment.torch_private import tree_map
 from harness.errors import UserError, require
 from harness.problems.named.targets import imported, make, make_object, reported
+from harness.signatures import read_signature
 
 KEPT_BYTES = 2**31  # the most bytes of outputs kept for metric functions, which get all samples at once
 
@@ -127,7 +128,7 @@ def _call_metric(metric: Callable, outputs: Any, targets: Any) -> Any:
     module = getattr(function, "__module__", None) or ""
     if not module.startswith("sklearn."):
         return metric(outputs, targets)
-    prediction_parameter = list(inspect.signature(function).parameters)[1]  # it follows `y_true`
+    prediction_parameter = list(read_signature(function).parameters)[1]  # it follows `y_true`
     takes_scores = prediction_parameter in ("y_score", "y_proba") or function.__name__ == "log_loss"
     if _has_classes(outputs, targets):
         scores = outputs.softmax(1)[:, 1] if outputs.shape[1] == 2 else outputs.softmax(1)

@@ -15,6 +15,7 @@ from harness.data_files import reads, writes
 from harness.errors import TwinclockError, UserError, require
 from harness.hidden_devices import explain_hidden_devices
 from harness.libraries import LIBRARIES
+from harness.signatures import read_signature
 from harness.state.seeded_imports import seed_import
 from twinclock_imports.users_modules import NameClash
 
@@ -91,7 +92,7 @@ def _import_all(node: Any, field: str) -> None:  # imports each `_target_` in a 
 def _is_complete(function: Callable, node: dict[str, Any]) -> bool:
     """Return whether a mapping gives a function all the arguments that it needs."""
     try:
-        signature = inspect.signature(function)
+        signature = read_signature(function)
         signature.bind(*node.get("_args_", ()), **{key: node[key] for key in node if not key.startswith("_")})
     except TypeError, ValueError:
         return False

@@ -1,6 +1,5 @@
 """Refuses a model that the algorithm's settings cannot train. Errors name the setting, and the parameter or layer."""
 
-import inspect
 from collections.abc import Collection, Mapping
 
 import torch
@@ -17,6 +16,7 @@ from harness.problems.dry_runs import dry_run_model, first_samples
 from harness.runner.checks.loss import check_loss
 from harness.runner.checks.sparse_tables import check_sparse_adam, check_sparse_tables
 from harness.runner.setup import Setup
+from harness.signatures import read_signature
 from twinclock_imports.users_modules import is_ours
 
 
@@ -120,7 +120,7 @@ def _check_optimizer(
     if is_sparse_adam(optimizer):
         torch_optimizers += _try_optimizer(field, make_dense_adam(optimizer), shapes)  # for the dense parameters
     for torch_optimizer in torch_optimizers:
-        closure = inspect.signature(torch_optimizer.step).parameters.get("closure")
+        closure = read_signature(torch_optimizer.step).parameters.get("closure")
         if closure is not None and closure.default is closure.empty:  # the argument is required
             fix = "use one such as torch.optim.Adam"
             raise UserError(f"{field} is {type(torch_optimizer).__name__}, which needs a closure: {fix}")

@@ -12,7 +12,6 @@ A number in an algorithm's file, such as DiLoCo's, was measured on the built-in 
 hint. With a user's model, data or rates, the algorithm starts from the problem's rate as all others do.
 """
 
-import inspect
 import math
 from collections.abc import Callable
 from contextlib import suppress
@@ -33,6 +32,7 @@ from harness.runner.defaults.recipe import build_recipe_optimizer, find_any_reci
 from harness.runner.defaults.stable_rate import find_stable_rate, is_unmeasured
 from harness.runner.setup import Setup
 from harness.settings.defaults import Defaults, written
+from harness.signatures import read_signature
 
 # The highest default rates of optimizers that normalise their steps. A class of torch.optim has its own default.
 USUAL_RATES = {"Adam": 4e-3, "Muon": 1e-2, "SignSGD": 1e-3}
@@ -239,7 +239,7 @@ def _find_optimizers_rate(defaults: Defaults, setup: Setup, optimizer: Optimizer
 
 def _find_default_lr(optimizer: TorchOptimizer) -> float | None:
     """Return the default of the argument `lr` of an optimizer's class; None for SGD, or if there is none."""
-    default = getattr(inspect.signature(optimizer_class(optimizer.name)).parameters.get("lr"), "default", None)
+    default = getattr(read_signature(optimizer_class(optimizer.name)).parameters.get("lr"), "default", None)
     return default if isinstance(default, float) and normalises_steps(optimizer) else None
 
 

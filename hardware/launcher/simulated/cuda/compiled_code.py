@@ -1,6 +1,5 @@
 """Refuse to build CUDA sources and DeepSpeed's optimizers, before a compiler runs."""
 
-import inspect
 import re
 from typing import Any
 
@@ -10,6 +9,7 @@ from hardware.launcher.simulated.cuda.advice import OWN_KERNELS
 from hardware.launcher.simulated.cuda.refusals import refused
 from harness.environment.after_import import after_import
 from harness.environment.patching import patch
+from harness.signatures import read_signature
 
 _OPTIMIZERS = re.compile(r"(fused|cpu)_(adam|adagrad|lamb|lion)")
 
@@ -25,7 +25,7 @@ def refuse() -> None:
 def _refuse_cuda_sources(module: Any) -> None:
     def wrap_build(build: Any) -> Any:
         def call(*arguments: Any, **options: Any) -> Any:
-            bound = inspect.signature(build).bind(*arguments, **options).arguments
+            bound = read_signature(build).bind(*arguments, **options).arguments
             sources = bound.get("sources", ())
             files = [sources] if isinstance(sources, str) else sources
             has_sources = bound.get("cuda_sources") or any(str(file).endswith((".cu", ".cuh")) for file in files)

@@ -4,7 +4,6 @@ The mask is evaluated on a grid of positions in each block, its corners included
 sliding windows and packed causal documents.
 """
 
-import inspect
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import wraps
@@ -16,6 +15,7 @@ from torch.nn.attention import flex_attention
 from hardware.launcher.simulated.fake import values
 from hardware.launcher.simulated.fake.reads import Reads
 from harness.environment.patching import patch
+from harness.signatures import read_signature
 
 _GRID = 4  # positions along each side of a block
 _SAMPLED = "_twinclock_sampled"  # marks a storage whose block list was filled in from such a grid
@@ -30,7 +30,7 @@ def sample(reads: Reads) -> None:
         mask = create(*arguments, **options)
         if values.state(mask.kv_num_blocks) != values.TRUE:  # `--fake` has skipped the operators that list the blocks
             reads.note(f"a block mask from {_GRID} x {_GRID} positions of each block")
-            bound = inspect.signature(create).bind(*arguments, **options).arguments
+            bound = read_signature(create).bind(*arguments, **options).arguments
             with ThreadPoolExecutor(1) as thread:  # outside the main thread, operators have values and cost no time
                 thread.submit(_list_blocks, mask, create, bound).result()
         return mask

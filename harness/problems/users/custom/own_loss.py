@@ -5,7 +5,6 @@ in transformers. The model returns a scalar, a tuple with a scalar, or an output
 compute their loss in float32, so splits of a float64 model agree only up to float32's rounding.
 """
 
-import inspect
 from collections.abc import Mapping
 from typing import Any
 
@@ -13,13 +12,14 @@ import torch
 from torch import nn
 
 from harness.errors import UserError
+from harness.signatures import read_signature
 
 OWN = "model"
 
 
 def own_loss(model: nn.Module, args: tuple, kwargs: dict[str, Any]) -> tuple[torch.Tensor, Any]:
     """Return the loss that a model computes, and its other outputs."""
-    if "label" in kwargs and "label" not in inspect.signature(model.forward).parameters:
+    if "label" in kwargs and "label" not in read_signature(model.forward).parameters:
         kwargs = {"labels" if key == "label" else key: value for key, value in kwargs.items()}
     outputs = model(*args, **kwargs)
     if isinstance(outputs, tuple | list) and not hasattr(outputs, "loss"):

@@ -25,6 +25,7 @@ from hardware.launcher.simulated.cuda.triton_kernels.traffic import Traffic
 from hardware.launcher.simulated.timing.notes import note
 from hardware.simulated.costs.compute import Roofline
 from harness.environment.torch_private import FakeTensor, _disable_current_modes
+from harness.signatures import read_signature
 
 _FEWEST = 8  # the number of programs in a sample if they all do the same work
 _MOST = 64  # the number of programs in any other sample
@@ -56,7 +57,7 @@ def launch(costs: Costs, kernel: Any, grid: Any, given: tuple, named: Mapping[st
     """Run `kernel[grid](*given, **named)`, and charge its time to the simulated GPU."""
     for hook in kernel.pre_run_hooks:
         hook(*given, **named)
-    signature = inspect.signature(kernel.fn)
+    signature = read_signature(kernel.fn)
     bound = signature.bind(*given, **{name: named[name] for name in named if name in signature.parameters})
     bound.apply_defaults()
     sizes = (*map(int, grid(bound.arguments) if callable(grid) else grid), 1, 1)[:3]  # the grid, padded to three axes
