@@ -5,6 +5,7 @@ itself. As a script it takes the place of run.py, also under torchrun.
 
     python tests/support/pretended_gpus.py hardware=gpus algorithm=gossip problem=digits_mlp
     python tests/support/pretended_gpus.py fidelity hardware=gpus problem.width=16 problem.context=8
+    python tests/support/pretended_gpus.py -m experiments.benchmarks.one_gpu --small --parts real
 """
 
 import os
@@ -115,6 +116,10 @@ if __name__ == "__main__":
     pretended_gpus.pretend()
     if "RANK" in os.environ or "hardware.values_on=cuda" in sys.argv:
         pretended_gpus.show_gpus()
+    if sys.argv[1:2] == ["-m"]:
+        pretended_gpus.show_gpus()
+        del sys.argv[:2]
+        sys.exit(import_module(sys.argv[0]).main())
     if sys.argv[1:2] == ["fidelity"]:
         sys.exit(import_module("harness.commands.dispatch").main())
     runpy.run_path(str(Path(__file__).parents[2] / "run.py"), run_name="__main__")
