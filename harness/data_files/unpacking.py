@@ -11,19 +11,25 @@ from typing import IO, Any, cast
 
 from harness.errors import UserError
 
-SUFFIXES = (".gz", ".bz2", ".xz", ".zip")  # suffixes of compressed files
+try:
+    from compression.zstd import ZstdError, ZstdFile
+except ImportError:  # a Python that was built without libzstd still reads the other formats
+    ZstdError, ZstdFile = OSError, None  # type: ignore[assignment, misc]
+
+SUFFIXES = (".gz", ".bz2", ".xz", ".zst", ".zip")  # suffixes of compressed files
 PARQUET = b"PAR1"  # the magic bytes of a Parquet file
-DAMAGE = (OSError, EOFError, ValueError, RuntimeError, zlib.error, lzma.LZMAError, zipfile.BadZipFile)
+DAMAGE = (OSError, EOFError, ValueError, RuntimeError, zlib.error, lzma.LZMAError, ZstdError, zipfile.BadZipFile)
 
 _PACKERS: dict[bytes, Callable[[IO[bytes]], IO[bytes]]] = {
     b"\x1f\x8b": lambda file: cast(IO[bytes], gzip.GzipFile(fileobj=file, mode="rb")),
     b"BZh": bz2.BZ2File,
     b"\xfd7zXZ\x00": lzma.LZMAFile,
     b"]\x00\x00": lzma.LZMAFile,
+    b"(\xb5/\xfd": lambda file: _open_zstd(file),
+    b"P*M\x18": lambda file: _open_zstd(file),  # a skippable frame, with which pzstd begins
     b"PK\x03\x04": lambda file: _open_only_member(zipfile.ZipFile(file)),
 }
 _OTHERS = {
-    b"(\xb5/\xfd": "is packed by zstd: unpack it (zstd -d)",
     b"\x04\x22M\x18": "is packed by lz4: unpack it (lz4 -d)",
     b"\x1f\x9d": "is packed by compress: unpack it (gzip -d)",
     b"7z\xbc\xaf\x27\x1c": "is a 7-Zip archive: unpack it",
@@ -59,6 +65,12 @@ def unpacked(file: IO[bytes], allowed: bytes = b"") -> io.BufferedReader[Any]:
         if packer is None:
             return stream
         file = packer(stream)
+
+
+def _open_zstd(file: IO[bytes]) -> IO[bytes]:
+    if ZstdFile is None:
+        raise UserError("is packed by zstd, and this Python was built without it: unpack it (zstd -d)")
+    return cast(IO[bytes], ZstdFile(file))
 
 
 def _open_only_member(archive: zipfile.ZipFile) -> IO[bytes]:

@@ -1,18 +1,13 @@
 """Finds the line of a JSON Lines file on which `datasets` has failed, since its own error names none."""
 
-import bz2
 import glob
-import gzip
 import json
-import lzma
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
 
+from harness.data_files.unpacking import DAMAGE, unpacked
 from harness.errors import UserError
-
-_OPENERS: dict[str, Callable[..., Any]] = {".gz": gzip.open, ".bz2": bz2.open, ".xz": lzma.open, ".jsonl": open}
 
 
 @contextmanager
@@ -28,7 +23,7 @@ def naming_bad_lines(pattern: str, column: str) -> Iterator[None]:
 
 
 def _find_first_fault(path: Path, column: str) -> str:
-    with suppress(KeyError, OSError, EOFError, lzma.LZMAError), _OPENERS[path.suffix](path, "rb") as file:
+    with suppress(UserError, *DAMAGE), path.open("rb") as packed, unpacked(packed) as file:
         for number, line in enumerate(file, start=1):
             if line.strip() and (fault := _describe_fault(line, column)):
                 return f"has line {number}, which {fault}"

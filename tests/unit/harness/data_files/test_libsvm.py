@@ -3,6 +3,7 @@
 import bz2
 import gzip
 import lzma
+from compression import zstd
 
 import numpy as np
 import pytest
@@ -38,6 +39,8 @@ FORMS = {
     "gzip": gzip.compress(TEXT.encode()),
     "bzip2": bz2.compress(TEXT.encode()),
     "xz": lzma.compress(TEXT.encode()),
+    "zstd": zstd.compress(TEXT.encode()),
+    "pzstd": b"P*M\x18\x04\0\0\0size" + zstd.compress(TEXT[:9].encode()) + zstd.compress(TEXT[9:].encode()),
     "lzma": lzma.compress(TEXT.encode(), format=lzma.FORMAT_ALONE),
     "zip": zipped({"toy/": b"", "toy/toy.txt": TEXT.encode(), "__MACOSX/toy/._toy.txt": b"\0"}),
     "gzip twice": gzip.compress(gzip.compress(TEXT.encode())),
@@ -137,7 +140,9 @@ DAMAGED = {
     "several files": (zipped({"a": b"1", "b": b"2"}), "holds 2 files (a, b): unpack it, and name one of them"),
     "a workbook": (zipped({"[Content_Types].xml": b"", "xl/a": b""}), "is a workbook"),
     "a tar archive": (gzip.compress(bytes(257) + b"ustar" + bytes(250)), "is a tar archive"),
-    "zstd": (b"(\xb5/\xfd123", "is packed by zstd: unpack it (zstd -d)"),
+    "truncated zstd": (zstd.compress(TEXT.encode())[:-5], "cannot be read "),
+    "damaged zstd": (b"(\xb5/\xfd" + b"\xff" * 20, "cannot be read "),
+    "lz4": (b"\x04\x22M\x18123", "is packed by lz4: unpack it (lz4 -d)"),
     "empty": (b"", "holds no samples"),
     "blank": (b"\n# a comment\n", "holds no samples"),
     "featureless": (b"1\n-1\n", "holds no features"),

@@ -3,6 +3,7 @@
 import json
 import pickle
 import sys
+from compression import zstd
 
 import numpy as np
 import pytest
@@ -152,6 +153,22 @@ def test_a_bad_line_of_a_dataset_is_named(folder, monkeypatch, line, words):
     (folder / "rows.jsonl").write_bytes(b'{"text": "one two"}\n\n' + line + b'\n{"text": "four"}\n')
     with pytest.raises(UserError, match=f"rows.jsonl has line 3, which {words}"):
         tokens(problem(path=None, dataset="rows.jsonl", test_fraction=0))
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::ResourceWarning")  # fsspec leaves a packed file open
+@needs("datasets")
+def test_a_dataset_may_be_packed_by_zstd(folder, monkeypatch):
+    monkeypatch.setattr("datasets.config.HF_DATASETS_CACHE", folder / "datasets")
+    monkeypatch.setattr("datasets.config.HF_HUB_OFFLINE", True)
+    rows = b'{"text": "one two three four"}\n' * 20
+    (folder / "rows.jsonl").write_bytes(rows)
+    (folder / "rows.jsonl.zst").write_bytes(zstd.compress(rows))
+    (folder / "bad.jsonl.zst").write_bytes(zstd.compress(rows + b"{,}\n"))
+    plain = tokens(problem(path=None, dataset="rows.jsonl", test_fraction=0))
+    assert tokens(problem(path=None, dataset="rows.jsonl.zst", test_fraction=0)) == plain
+    with pytest.raises(UserError, match="zst has line 21, which is not JSON"):
+        tokens(problem(path=None, dataset="bad.jsonl.zst", test_fraction=0))
 
 
 def test_a_dataset_on_the_hub_has_a_revision_and_each_document_begins_with_bos(monkeypatch):
