@@ -15,7 +15,7 @@ from harness.commands.plan.model import MORE_SAMPLES, Model, on_one_gpu, probe
 from harness.commands.plan.preference import USUAL_ERROR, Standing, preferred
 from harness.commands.plan.question import Question
 from harness.commands.plan.simulation import Prediction, refusal
-from harness.commands.plan.workers import Predict, cores, predicting
+from harness.commands.plan.workers import Predict, count_workers, predicting
 from harness.errors import UserError
 from harness.terminal.progress import Progress
 
@@ -144,7 +144,7 @@ class _Search:
 
     def simulate_fastest(self, top: int, most: int, everything: bool) -> None:
         """Keep the pool busy with promising layouts. If none of them fits, try those that need the least memory."""
-        at_once = max(2, len(cores())) + 1
+        at_once = max(2, count_workers()) + 1
         limit_bytes = _HOPELESS * self._limit_bytes(is_pipeline=True)
         hopeful = [layout for layout in self.left if sum(self.estimates.peak(layout)[:2]) <= limit_bytes]
         while True:

@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import cached_property
 
+from hardware.real.cores.idle_cores import choose_job_cpus
 from harness.commands.job_server import start_job_server
 from harness.commands.plan.layouts import Layout
 from harness.commands.plan.question import Question
@@ -13,7 +14,7 @@ from harness.commands.plan.simulation import Prediction, predict
 from harness.environment.importing import rare_full_collections
 from harness.environment.limits import count_usable_cores
 from harness.environment.process_pool import ProcessPool
-from harness.environment.system import allowed_cpus, is_linux
+from harness.environment.system import is_linux
 from harness.problems.without_values import make_rebuilder
 from harness.runner.data_turns import take_turn_to_use
 
@@ -23,19 +24,19 @@ MOST_WORKERS = 8
 _DIED = "a process of the planner {}: give it fewer cores, as with `taskset -c 0`, if memory has run out"
 
 
-def cores() -> list[int]:
-    """Return the cores for workers; none off Linux, where each would have to import torch."""
-    return sorted(allowed_cpus())[: min(MOST_WORKERS, count_usable_cores())] if is_linux() else []
+def count_workers() -> int:
+    """Return how many processes may predict at once; none off Linux, where each would have to import torch."""
+    return min(MOST_WORKERS, count_usable_cores()) if is_linux() else 0
 
 
 @contextmanager
 def predicting(question: Question) -> Iterator[Predict]:
     """Yield a function that predicts jobs, in their order."""
-    free = cores()
-    if len(free) < 2 or _is_users_script():
+    if count_workers() < 2 or _is_users_script():
         yield lambda jobs: (predict(change(question), layout) for change, layout in jobs)
         return
-    with ProcessPool(_Predictor(question), cores=free, context=start_job_server(), death_message=_DIED) as pool:
+    cores = choose_job_cpus(count_workers())
+    with ProcessPool(_Predictor(question), cores=cores, context=start_job_server(), death_message=_DIED) as pool:
         yield pool.run_in_order
 
 

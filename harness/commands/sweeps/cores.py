@@ -7,9 +7,9 @@ from pathlib import Path
 import psutil
 from omegaconf import DictConfig
 
-from harness.environment.busy_cpus import find_busy_cpus
+from hardware.real.cores.idle_cores import choose_job_cpus
 from harness.environment.limits import count_usable_cores
-from harness.environment.system import allowed_cpus, is_linux
+from harness.environment.system import is_linux
 from twinclock_imports import ROOT
 
 
@@ -36,17 +36,9 @@ def choose_cores(config: DictConfig, num_jobs: int) -> list[int]:
     """Return a core for each job that may run at once; fewer than two if the jobs have to run in turn."""
     if num_jobs < 2:
         return []
-    cores = sorted(allowed_cpus())
     if n_jobs := config.hydra.sweeper.get("n_jobs"):
-        return [cores[number % len(cores)] for number in range(min(n_jobs, num_jobs))]
-    free = sorted(set(cores) - find_busy_cpus())
-    return free[: min(num_jobs, count_usable_cores())]
-
-
-def choose_one_core() -> int:
-    """Return the core for jobs that run in turn in another process, which is a free one if there is any."""
-    cores = set(allowed_cpus())
-    return min(cores - find_busy_cpus() or cores)
+        return choose_job_cpus(min(n_jobs, num_jobs))
+    return choose_job_cpus(min(num_jobs, count_usable_cores()), only_idle=True)
 
 
 def find_overwritten_file() -> str:

@@ -10,11 +10,12 @@ from hydra.core.utils import JobReturn
 from hydra.plugins.launcher import Launcher
 from omegaconf import DictConfig, OmegaConf
 
+from hardware.real.cores.idle_cores import choose_job_cpus
 from harness.calibration.in_use import share_calibration
 from harness.commands.job_server import wait_for_job_server
 from harness.commands.sweeps import journal, shared_training
 from harness.commands.sweeps.changed_files import explain_changed_files
-from harness.commands.sweeps.cores import choose_cores, choose_one_core, find_overwritten_file
+from harness.commands.sweeps.cores import choose_cores, find_overwritten_file
 from harness.commands.sweeps.job import is_local
 from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.launchers import is_slurm
@@ -190,7 +191,7 @@ def _launch_jobs(
         without_gpus = [job for job in left if job.avoids_devices]
         needs_other_process = without_gpus and holds_devices
         if launch_job is not None and needs_other_process and not find_overwritten_file():
-            returned += run_side_by_side(config, launch_job, without_gpus, [choose_one_core()])
+            returned += run_side_by_side(config, launch_job, without_gpus, choose_job_cpus(1))
             left = [job for job in left if not job.avoids_devices]
         with _print_remote_jobs(config), _explain_lost_process(directory):
             while left:

@@ -33,7 +33,6 @@ from harness.commands.tune.targets import take_targets
 from harness.commands.unneeded_devices import hide_devices_from_runs, needs_devices
 from harness.commands.workspaces import end_with_workspace, update_runs
 from harness.environment.limits import count_usable_cores
-from harness.environment.system import allowed_cpus
 from harness.environment.whole_files import explain_unwritable, replace_text
 from harness.errors import UserError
 from harness.hidden_devices import keeps_devices
@@ -186,11 +185,10 @@ def _run_study(
         fits = yield from together([scalings(contest) for contest in contests])
         return list(zip(contests, fits, strict=True))
 
-    cores = sorted(allowed_cpus())
     on_gpu = any(needs_devices(row.case.config()) for row in rows if not row.case.is_real)
     of_launcher, num_jobs = pool.read_hydra_settings(list(filter(of_hydra, options.settings)))
     with (
-        pool.processes(1 if cluster else options.jobs or num_jobs or count_usable_cores(), cores, on_gpu) as local_pool,
+        pool.processes(1 if cluster else options.jobs or num_jobs or count_usable_cores(), on_gpu) as local_pool,
         progress.phase("tuning", None, "expected trials", "") as update,
     ):
 

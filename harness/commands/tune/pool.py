@@ -16,6 +16,7 @@ from hydra.core.utils import setup_globals
 from hydra.types import HydraContext, RunMode
 from omegaconf import DictConfig, open_dict, read_write
 
+from hardware.real.cores.idle_cores import choose_job_cpus
 from harness.commands.job_server import start_job_server
 from harness.commands.tune.executing import run_trial
 from harness.environment.process_pool import ProcessPool
@@ -37,14 +38,14 @@ def here(trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
 
 
 @contextmanager
-def processes(count: int, cores: Sequence[int], needs_devices: bool = False) -> Iterator[Pool]:
+def processes(count: int, needs_devices: bool = False) -> Iterator[Pool]:
     """Yield a pool whose processes start when they get their first trial, and end with the block."""
     if count == 1:
         yield here
         return
-    assigned = [cores[index % len(cores)] for index in range(count)]
+    cores = choose_job_cpus(count)
     with ProcessPool(
-        _run_on_one_thread, cores=assigned, context=start_job_server(), death_message=_DIED, needs_devices=needs_devices
+        _run_on_one_thread, cores=cores, context=start_job_server(), death_message=_DIED, needs_devices=needs_devices
     ) as pool:
         yield pool.run_unordered
 

@@ -4,7 +4,7 @@ import psutil
 import pytest
 from composed import unchecked
 
-from hardware.real.cores.idle_cores import put_idle_cores_first
+from hardware.real.cores.idle_cores import choose_job_cpus, put_idle_cores_first
 from hardware.real.cores.topology import Core, Topology
 from harness.environment import busy_cpus
 
@@ -21,6 +21,13 @@ def container(monkeypatch):
         monkeypatch.setattr(psutil, "cpu_percent", lambda *_, percpu: [100.0 * (cpu in busy) for cpu in range(16)])
 
     return pretend
+
+
+def test_jobs_take_idle_cores_then_idle_hardware_threads_then_busy_ones(container, monkeypatch):
+    container(None, busy={0, 1, 2, 4, 5, 6, 8, 9, 10, 12, 13})
+    monkeypatch.setattr("hardware.real.cores.idle_cores.read_topology", lambda: HOST)
+    assert choose_job_cpus(16, only_idle=True) == choose_job_cpus(5) == [3, 7, 11, 15, 14]
+    assert sorted(choose_job_cpus(32)) == sorted([*range(16)] * 2)
 
 
 def test_workers_take_the_idle_core_of_each_socket(container, monkeypatch):

@@ -10,6 +10,7 @@ from commands import ROOT, command, module
 from composed import unchecked
 from omegaconf import OmegaConf
 
+from hardware.real.cores.topology import Core, Topology
 from harness.commands.sweeps import cores, journal
 from harness.commands.sweeps.needs import must_run_alone
 from harness.environment.system import is_linux
@@ -265,7 +266,8 @@ def test_a_job_that_measures_the_host_or_saves_checkpoints_runs_alone(setting):
         ({}, "run.py", [0, 2, 3]),
         ({}, "my_application.py", []),
         ({"sweeper": {"n_jobs": 1}}, "run.py", []),
-        ({"sweeper": {"n_jobs": 9}}, "run.py", [0, 1, 2, 3, 0]),
+        ({"sweeper": {"n_jobs": 9}}, "run.py", [0, 2, 3, 1, 0]),
+        ({"sweeper": {"n_jobs": 2}}, "run.py", [0, 2]),
         ({"callbacks": {"mine": {}}}, "run.py", []),
         ({"job": {"chdir": True}}, "run.py", []),
         ({"launcher": {"_target_": "hydra_plugins.JoblibLauncher"}}, "run.py", []),
@@ -273,7 +275,8 @@ def test_a_job_that_measures_the_host_or_saves_checkpoints_runs_alone(setting):
 )
 def test_jobs_take_the_free_cores_unless_the_user_decides(change, script, chosen, monkeypatch):
     monkeypatch.setattr("__main__.__file__", str(ROOT / script), raising=False)
-    monkeypatch.setattr(cores, "allowed_cpus", lambda: {0, 1, 2, 3})
+    topology = Topology(tuple(Core((cpu,), 0, 0) for cpu in range(4)))
+    monkeypatch.setattr("hardware.real.cores.idle_cores.read_topology", lambda: topology)
     monkeypatch.setattr(cores, "count_usable_cores", lambda: 4)
     monkeypatch.setattr(cores.psutil, "cpu_percent", lambda interval, percpu: [3.0, 100.0, 0.0, 10.0])
     hydra = {"sweeper": {}, "callbacks": {"report": {}}, "launcher": {"_target_": "hydra.BasicLauncher"}}
