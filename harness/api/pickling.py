@@ -1,18 +1,15 @@
-"""Adapts cloudpickle to write parametrized modules and lazy annotations, and to load without changing any class.
+"""Adapts cloudpickle to write parametrized modules, and to load without changing any class.
 
 A class or function of a notebook or script is stored as bytecode, which only the same version of Python can run.
 """
 
 import dataclasses
 import pickle
-from annotationlib import Format, ForwardRef, get_annotations  # noqa: TID251
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
-from types import CodeType, FunctionType
-from typing import Any, TypeAliasType
+from types import CodeType
+from typing import Any
 
-import cloudpickle
 from cloudpickle import cloudpickle as internals
 from torch import nn
 from torch.nn.utils import parametrize
@@ -20,23 +17,17 @@ from torch.nn.utils import parametrize
 from harness.environment.patching import patch
 from harness.environment.torch_private import _inject_new_class, _inject_property
 from harness.records.migrations.names import find_current_name
+from harness.state.script_pickler import ScriptPickler
 
 # The instruction RESUME and its cache, which all code has. Python 3.11 to 3.14 encode them differently from 3.15.
 _RESUME = (lambda: None).__code__.co_code[:4]
 
 
-class Pickler(cloudpickle.Pickler):
+class Pickler(ScriptPickler):
     """Writes a module with `weight_norm` or the like as its original class, its state and its parametrized names."""
 
     def reducer_override(self, obj: Any) -> Any:
-        """Return how to rebuild a parametrized module or an annotation. Other objects are left to cloudpickle."""
-        if isinstance(obj, ForwardRef):  # it refers to the namespace of its class, which is being pickled
-            return ForwardRef, (obj.__forward_arg__,)
-        if isinstance(obj, TypeAliasType) and obj.__module__ == "__main__":  # other processes cannot import it
-            return partial(TypeAliasType, type_params=obj.__type_params__), (obj.__name__, obj.__value__)
-        if isinstance(obj, FunctionType) and _has_undefined_annotation(obj):
-            with _annotate_with_strings(obj):
-                return super().reducer_override(obj)
+        """Return how to rebuild a parametrized module. Other objects are left to the base class."""
         if obj is dataclasses.MISSING:  # a copy would count as the default of a dataclass's field
             return getattr, (dataclasses, "MISSING")
         is_parametrized = isinstance(obj, nn.Module) and "parametrizations" in vars(obj).get("_modules", ())
@@ -46,26 +37,6 @@ class Pickler(cloudpickle.Pickler):
         tensor_names = list(vars(obj)["_modules"]["parametrizations"])
         # Unpickling calls `parametrized` with these two arguments, and then sets the state of the result.
         return parametrized, (original_class, tensor_names), original_class.__getstate__(obj)
-
-
-def _has_undefined_annotation(function: FunctionType) -> bool:
-    """Return whether an annotation has a name that is not defined, such as one imported only for type checkers."""
-    try:
-        get_annotations(function)
-    except NameError:
-        return True
-    return False
-
-
-@contextmanager
-def _annotate_with_strings(function: FunctionType) -> Iterator[None]:
-    """Replace a function's annotations by their text in this block, since cloudpickle would evaluate them."""
-    annotate = function.__annotate__
-    function.__annotations__ = get_annotations(function, format=Format.STRING)
-    try:
-        yield
-    finally:
-        function.__annotate__ = annotate  # this also drops the strings
 
 
 def parametrized(original: type[nn.Module], names: list[str]) -> nn.Module:

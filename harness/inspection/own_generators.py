@@ -18,6 +18,8 @@ from typing import Any
 import numpy as np
 import torch
 
+from harness.libraries import LIBRARIES
+from harness.state.lazy_names import list_names, read_globals, read_name
 from twinclock_imports.users_modules import is_ours
 
 _GENERATOR_TYPES = (torch.Generator, np.random.Generator, np.random.RandomState, random.Random)
@@ -74,14 +76,33 @@ def _list_referents(value: Any) -> Iterable[Any]:
         module = str(value.__module__)
         if module.partition(".")[0] in (*sys.stdlib_module_names, "torch", "numpy") or is_ours(module):
             return ()
+        if value.__code__.co_name == "__annotate__":  # it evaluates a class's annotations, which training does not
+            return ()
         cells = [cell.cell_contents for cell in value.__closure__ or ()]
-        used_globals = map(value.__globals__.get, value.__code__.co_names)
-        return [*cells, value.__defaults__, *used_globals]
+        return [*cells, value.__defaults__, *_list_used_globals(value)]
     if isinstance(value, MethodType):
         return [value.__self__]
     if isinstance(value, partial):
         return value.func, value.args, value.keywords
     return [*type(value).__mro__[:-1], *getattr(value, "__dict__", {}).values()]  # [:-1] leaves out `object`
+
+
+def _list_used_globals(function: FunctionType) -> list[Any]:
+    """Return the globals that a function names, and those that it may read from a user's module, as in `noise.rng`."""
+    values = read_globals(function)
+    modules: list[ModuleType] = []
+    for value in values:  # the list grows, so a package leads to its modules
+        if _is_users_module(value) and value not in modules:
+            modules.append(value)
+            values += [read_name(vars(value), name) for name in list_names(function.__code__) if name in vars(value)]
+    return values
+
+
+def _is_users_module(value: Any) -> bool:
+    if type(value) is not ModuleType or is_ours(value.__name__):
+        return False
+    file = vars(value).get("__file__")
+    return not file.startswith(LIBRARIES) if file else "__path__" in vars(value)  # a package may be only a folder
 
 
 def _pickle_state(generator: Any) -> bytes:

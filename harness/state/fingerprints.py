@@ -7,13 +7,13 @@ import zlib
 from collections.abc import Collection
 from typing import Any
 
-import cloudpickle
 import numpy as np
 import torch
 from torch.utils.data import Dataset
 from torch.utils.hooks import RemovableHandle
 
 from harness.state.lazy_copies import is_ordinary
+from harness.state.script_pickler import ScriptPickler
 
 _WITHOUT_STATE = (io.IOBase, type(threading.Lock()), type(threading.RLock()), RemovableHandle, Dataset, np.memmap)
 
@@ -34,7 +34,7 @@ def take_fingerprint(value: Any, elsewhere: Collection[int] = ()) -> int:
     return hash(stream.getvalue())
 
 
-class _Pickler(cloudpickle.Pickler):
+class _Pickler(ScriptPickler):
     def __init__(self, stream: io.BytesIO, elsewhere: Collection[int]) -> None:
         super().__init__(stream)
         self._elsewhere = elsewhere

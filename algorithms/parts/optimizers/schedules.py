@@ -70,11 +70,11 @@ class Schedule(Component, ABC):
         """Return the epoch at which the warm-up ends."""
         return self.warmup_epochs
 
-    def at(self, worker: "Worker") -> float:  # noqa: UP037 - for `read_signature`
+    def at(self, worker: "Worker") -> float:  # noqa: UP037 - for `inspect.signature`
         """Return the learning rate factor for the worker's latest batch."""
         return self.factor(worker.sampler.elapsed_epochs, worker.sampler.total_epochs)
 
-    def after(self, worker: "Worker", epochs: float, total_epochs: float) -> float:  # noqa: UP037 - for `read_signature`
+    def after(self, worker: "Worker", epochs: float, total_epochs: float) -> float:  # noqa: UP037 - for `inspect.signature`
         """Return the factor for a rank that counts epochs itself, as a server does."""
         return self.factor(epochs, total_epochs)
 

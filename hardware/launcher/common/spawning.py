@@ -23,6 +23,7 @@ import torch.multiprocessing
 
 from harness.environment.patching import patch
 from harness.libraries import LIBRARIES
+from harness.state.lazy_names import read_globals, read_name
 
 RAN_IN_EVERY_RANK = (
     "the script ran in every rank until it started its own, and from there on once, since it had made a group, slept "
@@ -66,8 +67,8 @@ def _find_reach(functions: Iterable[object], arguments: Iterable[object], owner:
 class _Reach:
     """Collects the names that some functions of the user use, directly or through the functions that they may call.
 
-    Nothing is run. For `helpers.setup()`, a code object lists only the names `helpers` and `setup`, so each name is
-    looked up in the function's globals and in all modules and classes seen so far. That may find too much.
+    Only lazy imports are run. For `helpers.setup()`, a code object lists only the names `helpers` and `setup`, so each
+    name is looked up in the function's globals and in all modules and classes seen so far. That may find too much.
     """
 
     def __init__(self, owner: type) -> None:
@@ -81,7 +82,7 @@ class _Reach:
         while unseen := {id(target): target for target in objects if id(target) not in self._seen}:
             self._seen |= unseen
             objects = [referent for target in unseen.values() for referent in self._list_referents(target)]
-            objects += [vars(owner).get(name) for owner in self._owners for name in self.names]  # each `owner.name`
+            objects += [read_name(vars(owner), name) for owner in self._owners for name in self.names]  # `owner.name`
 
     def _list_referents(self, target: Any) -> list[object]:
         """Return the objects that a call of `target` may lead to, and record the names that its code uses."""
@@ -98,7 +99,7 @@ class _Reach:
             names = _collect_names(target.__code__)
             self.has_code = True
             self.names |= names
-            return [*map(target.__globals__.get, names), *map(_read_cell, target.__closure__ or ())]
+            return [*read_globals(target), *map(_read_cell, target.__closure__ or ())]
         if issubclass(kind, type):  # `target` is a class
             self._owners += target.__mro__
             return [vars(base).get("__init__") for base in target.__mro__]
