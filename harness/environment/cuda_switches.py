@@ -1,7 +1,7 @@
 """Sets torch's global switches for GPU kernels. They affect real GPUs, and the costs of simulated ones."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import Any
 
 import torch
@@ -9,26 +9,39 @@ import torch
 
 @contextmanager
 def switched(tf32: bool | None, cudnn_benchmark: bool = False) -> Iterator[None]:
-    """Run a block with the settings `hardware.tf32` and `hardware.cudnn_benchmark`. The defaults change nothing.
+    """Run a block with the settings `hardware.tf32` and `hardware.cudnn_benchmark`. The defaults change nothing."""
+    old_benchmark = torch.backends.cudnn.benchmark
+    if cudnn_benchmark:
+        torch.backends.cudnn.benchmark = True
+    try:
+        with nullcontext() if tf32 is None else _switch_tf32(tf32):
+            yield
+    finally:
+        if cudnn_benchmark:
+            torch.backends.cudnn.benchmark = old_benchmark
 
-    It sets `allow_tf32`, which sets torch's newer `fp32_precision` too. Setting only the newer switch would break code
-    that reads the older one.
+
+@contextmanager
+def _switch_tf32(allowed: bool) -> Iterator[None]:
+    """Run a block in which float32 matmuls, convolutions and RNNs may use TF32, or may not.
+
+    Each operator's own `fp32_precision` is set, since it would otherwise inherit `torch.backends.fp32_precision`. The
+    older switches are set to match, since torch raises an error in code that reads them if they disagree.
     """
     backends: Any = torch.backends
-    switches = (backends.cuda.matmul, backends.cudnn.conv, backends.cudnn.rnn)
-    old_precisions = {backend: backend.fp32_precision for backend in switches}
-    old_benchmark = backends.cudnn.benchmark
-    if tf32 is not None:
-        backends.cuda.matmul.allow_tf32 = backends.cudnn.allow_tf32 = tf32
-    if cudnn_benchmark:
-        backends.cudnn.benchmark = True
+    on_gpu = backends.cuda.matmul, backends.cudnn.conv, backends.cudnn.rnn
+    old_precisions = {switch: switch.fp32_precision for switch in (*on_gpu, backends.mkldnn.matmul)}
+    torch.set_float32_matmul_precision("highest")  # this covers the CPU's matmuls, which `allow_tf32` leaves out
+    backends.cuda.matmul.allow_tf32 = backends.cudnn.allow_tf32 = allowed
+    for switch in on_gpu:
+        switch.fp32_precision = "tf32" if allowed else "ieee"
     try:
         yield
     finally:
-        if cudnn_benchmark:
-            backends.cudnn.benchmark = old_benchmark
-        if tf32 is not None:
-            backends.cuda.matmul.allow_tf32 = old_precisions[backends.cuda.matmul] == "tf32"
-            backends.cudnn.allow_tf32 = old_precisions[backends.cudnn.conv] == "tf32"
-            for backend, precision in old_precisions.items():
-                backend.fp32_precision = precision
+        old_level = "high" if old_precisions[backends.cuda.matmul] == "tf32" else "highest"
+        torch.set_float32_matmul_precision("medium" if old_precisions[backends.mkldnn.matmul] == "bf16" else old_level)
+        backends.cudnn.allow_tf32 = old_precisions[backends.cudnn.conv] == "tf32"
+        for switch, precision in old_precisions.items():
+            switch.fp32_precision = "none"  # the switch inherits again, if that gives its old value
+            if switch.fp32_precision != precision:
+                switch.fp32_precision = precision

@@ -11,6 +11,7 @@ from typing import Any
 import torch
 
 from hardware.simulated.costs.compute import Compute, Measured
+from harness.environment.cuda_switches import switched
 from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import tree_map_only
 from harness.errors import require
@@ -81,7 +82,7 @@ class _Offload(DispatchMode):
         is_supported = not types and func in _OFFLOADED  # `types` lists the tensor subclasses among the arguments
         if not is_supported or not _is_worth_offloading([arg for arg in args if torch.is_tensor(arg)]):
             return func(*args, **(kwargs or {}))
-        with torch.backends.cudnn.flags(enabled=True, deterministic=True, allow_tf32=False):
+        with switched(tf32=False), torch.backends.cudnn.flags(enabled=True, deterministic=True, allow_tf32=None):
             results = func(*tree_map_only(torch.Tensor, torch.Tensor.cuda, args), **(kwargs or {}))
         return tree_map_only(torch.Tensor, lambda result: result.contiguous().cpu(), results)
 
