@@ -41,7 +41,10 @@ def try_first_batch(problem: Supervised, name: str) -> int:
             stack.enter_context(allocations).add_tensors([args, kwargs, targets])
         fix = "correct the model, which must take batches of any size, or choose its arguments with problem.inputs"
         with reported(f"problem.model fails on {describe_shapes([args, kwargs])} from {batches.field}", fix):
-            loss, outputs = own_loss(model, args, kwargs) if problem.loss_ == OWN else (None, model(*args, **kwargs))
+            if problem.loss_ == OWN:
+                loss, outputs = own_loss(model, args, kwargs, problem._loss_choices)
+            else:
+                loss, outputs = None, model(*args, **kwargs)
         pair = f"outputs {describe_shapes(outputs)} and targets {describe_shapes(targets)}"
         with reported(f"problem.loss fails on {pair}", "name a loss that accepts these shapes"):
             loss = problem.objective(outputs, targets) if loss is None else loss

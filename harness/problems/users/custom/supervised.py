@@ -37,7 +37,7 @@ from harness.problems.users.custom.evaluated_sets import evaluate_set, has_parti
 from harness.problems.users.custom.first_batch import try_first_batch
 from harness.problems.users.custom.losses import Losses, use_eval_mode
 from harness.problems.users.custom.modules import build_on_cpu, build_on_meta
-from harness.problems.users.custom.own_loss import OWN, own_loss
+from harness.problems.users.custom.own_loss import OWN, Choices, call_with_targets, own_loss
 from harness.problems.users.custom.sample_users import UserPart, check_last_part, find_user_part, list_users
 from harness.rules import Count, Natural, optional
 from harness.state.batch_objects import find_tensors, refuse_objects, unwrap_row
@@ -329,7 +329,7 @@ class Supervised(Layered):
             rows = self.gather(self._pick_first(2))  # `.squeeze()` would drop a batch of one
         args, kwargs, _ = self._nest_rows([row.clone() for row in rows])
         if self.loss_ == OWN:
-            own_loss(model, args, kwargs)
+            call_with_targets(model, args, kwargs)
         else:
             model(*args, **kwargs)
 
@@ -343,10 +343,15 @@ class Supervised(Layered):
     ) -> tuple[torch.Tensor, Any, Any]:
         """Return the loss, the outputs and the targets of a batch."""
         if self.loss_ == OWN:
-            loss, outputs = own_loss(model, args, kwargs)
+            loss, outputs = own_loss(model, args, kwargs, self._loss_choices)
             return loss, _unwrap_logits(outputs), targets
         outputs = _unwrap_logits(outside_of_loss(model, *args, **kwargs))
         return self.objective(outputs, targets), outputs, targets
+
+    @property
+    def _loss_choices(self) -> Choices:
+        """Which of the model's scalars is its loss. The workers get this with the results of the dry runs."""
+        return get_dry_run_results(self).setdefault(("loss choices",), {})
 
     @property
     def _batches_may_grow(self) -> bool:
