@@ -20,6 +20,7 @@ from algorithms.parts.context.chunks import Chunks
 from algorithms.parts.context.plan import context_plan, refuse_context
 from algorithms.parts.split_models.trace import trace_of
 from harness.errors import UserError, summarize_error
+from harness.inspection.rounding import Rounding
 from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
 
@@ -69,6 +70,7 @@ class _DryRun:
         self._recorded = deque[tuple[Call, Tensor]]()  # attention calls and outputs, from `_record` for `_replay`
         # the NaN stand-in that a block has returned to the model, and the block's true output
         self._passed: tuple[Tensor, Tensor] | None = None
+        self._rounding = Rounding()
         self.length = 0
         self.heads = set[int]()
 
@@ -77,7 +79,8 @@ class _DryRun:
         hidden = self._resolve_input(name, args[0] if args else None)
         self._name = name
         self.length = hidden.shape[1]
-        output = with_attention(self._record, forward, hidden.clone(), *args[1:], **kwargs)
+        with self._rounding:
+            output = with_attention(self._record, forward, hidden.clone(), *args[1:], **kwargs)
         whole = hidden_of(output)
         if not isinstance(whole, Tensor) or whole.shape[:2] != hidden.shape[:2]:
             refuse_context(f"blocks that return a tensor with the positions of their input, and {name} does not")
@@ -146,6 +149,6 @@ class _DryRun:
         return self._chunks.cut(output.transpose(1, 2)).transpose(1, 2)
 
     def _compare(self, actual: Tensor, expected: Tensor, fault: str) -> None:
-        tolerance = max(1e-5, torch.finfo(expected.dtype).eps ** 0.5)
+        tolerance = max(1e-5, max(torch.finfo(expected.dtype).eps, self._rounding.epsilon) ** 0.5)
         if actual.shape != expected.shape or not (actual - expected).norm() <= tolerance * expected.norm():
             refuse_context(f"blocks that treat each position by itself, and {self._name} {fault}", _POSITIONS)

@@ -170,7 +170,9 @@ class Weighing:
         """Refuse to go on if the loss does something that the dry runs have not shown."""
         assert self._counts is not None
         for site, count in self._read_counts(reductions).items():
-            check_later(partial(self._refuse_other_count, site, loss.dtype), count, self._counts[number][site])
+            count_dtype = reductions[site].count_dtype if site in reductions else loss.dtype
+            dtype = max(loss.dtype, count_dtype, key=lambda dtype: torch.finfo(dtype).eps)
+            check_later(partial(self._refuse_other_count, site, dtype), count, self._counts[number][site])
         if self._ranks * len(self._sizes) <= 1:  # the batch is not divided, so a missing weight does no harm
             return
         for site, reduction in reductions.items():

@@ -27,6 +27,7 @@ from algorithms.parts.tensor_parallel.plan import (
 )
 from harness.errors import UserError, summarize_error
 from harness.inspection.gradients import COMPARED, backward_without_memory
+from harness.inspection.rounding import Rounding
 from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
 from harness.problems.layered import Layered
 from harness.problems.structure.tensor_styles import LATENT, PARTIAL, ROW
@@ -57,7 +58,7 @@ def _try_plan(problem: Layered, degree: int) -> str:
     rank = _OneRank(problem, degree, rank=degree - 1)
     with dry_run_model(problem, needs_values=True) as model:
         _switch_off_dropout(problem, model)
-        with _attach_hooks(problem, model, shard=rank.record, unshard=rank.record):
+        with _attach_hooks(problem, model, shard=rank.record, unshard=rank.record), rank.rounding:
             expected = _compute_gradients(problem, model)
     # A fresh model, since a pass in train mode may change buffers.
     with dry_run_model(problem, needs_values=True) as model:
@@ -78,7 +79,7 @@ def _try_plan(problem: Layered, degree: int) -> str:
         expects_one_term = is_partial and LATENT not in plan.values()
         if expects_one_term and gradient.any() and torch.equal(actual[name], gradient):
             return f'every rank has the full gradient of {name}: remove the style "partial" from its module'
-        if not is_partial and not _is_close(actual[name], gradient, floor):
+        if not is_partial and not rank.is_close(actual[name], gradient, floor):
             return f'each rank would get only one term of the gradient of {name}: give its module the style "partial"'
     return ""
 
@@ -109,6 +110,7 @@ class _OneRank:
         self.last = next(iter(self._ratios))  # the module whose output was sharded last, for error messages
         self._latents = {name for name, style in plan_of(problem).items() if style == LATENT}
         self._recorded: dict[str, deque[torch.Tensor]] = defaultdict(deque)
+        self.rounding = Rounding()  # it watches the unsplit pass
 
     def record(self, name: str, full: torch.Tensor) -> torch.Tensor:
         """Keep an activation of the unsplit pass, and later its gradient."""
@@ -140,9 +142,14 @@ class _OneRank:
         """Compare a shard with the recording, and complete it with the recorded features of the other ranks."""
         recorded = self._recorded[name].popleft().detach()
         expected = self.take(name, recorded)
-        if shard.shape != expected.shape or not _is_close(shard, expected):
+        if shard.shape != expected.shape or not self.is_close(shard, expected):
             raise UserError(f"{f'the input of {name}' if name else 'its output'} is not a shard of the unsplit one")
         return self._insert_shard(name, shard, recorded)
+
+    def is_close(self, actual: torch.Tensor, expected: torch.Tensor, floor: Any = 0.0) -> bool:
+        """Return whether two tensors differ only by rounding. `floor` is added to the norm of the expected one."""
+        tolerance = max(1e-3, 8 * torch.finfo(expected.dtype).eps, 8 * self.rounding.epsilon)
+        return bool((actual - expected).norm() <= tolerance * (expected.norm() + floor))
 
     def _insert_shard(self, name: str, shard: torch.Tensor, full: Any) -> torch.Tensor:
         """Return a copy of `full` in which `shard` replaces this rank's features."""
@@ -190,8 +197,3 @@ def _compute_gradients(problem: Layered, model: nn.Module) -> dict[str, torch.Te
         max_elements = COMPARED if problem.is_large else sys.maxsize  # how many of each gradient are kept and compared
         gradients = backward_without_memory(model, losses, max_elements)
     return {name: gradients[name] for name in trainable(model) if name in gradients}
-
-
-def _is_close(actual: torch.Tensor, expected: torch.Tensor, floor: Any = 0.0) -> bool:
-    tolerance = max(1e-3, 8 * torch.finfo(expected.dtype).eps)
-    return bool((actual - expected).norm() <= tolerance * (expected.norm() + floor))

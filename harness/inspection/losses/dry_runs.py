@@ -19,6 +19,7 @@ from harness.inspection.losses.communication import communicates
 from harness.inspection.losses.reductions import Reduction, Reductions
 from harness.inspection.losses.sites import Site
 from harness.inspection.losses.terms import LossTerms
+from harness.inspection.rounding import Rounding
 from harness.inspection.traits import Traits
 from harness.state.buffers import kept_buffers
 from harness.state.parameters import trainable
@@ -114,12 +115,27 @@ class DryRuns:
             if isinstance(module, _BatchNorm):
                 module.eval()
         parameter = next(iter(self._parameters.values()))
-        dtype = parameter.dtype
+        self._dtype = parameter.dtype
         self.device = parameter.device
         self.takes_rows = problem.has_rows
         self._noise: float | None = 0.1  # the constant that replaces random floats; None for true noise
-        # The relative error of a gradient that counts as rounding.
-        self.tolerance = 0.1 if dtype.itemsize == 2 else 1e-5 if dtype == torch.float64 else 1e-3
+        self._rounding = Rounding()
+
+    @property
+    def is_coarse(self) -> bool:
+        """Whether the passes so far have computed something with fewer digits than float32 has."""
+        return self._rounding.epsilon > torch.finfo(torch.float32).eps
+
+    @property
+    def tolerance(self) -> float:
+        """The relative error of a gradient that counts as rounding.
+
+        It is about the square root of the epsilon, since rounding moves some inputs of a ReLU across 0. That of float64
+        leaves room for a loss or a softmax in float32, as transformers computes them.
+        """
+        if self.is_coarse:
+            return 0.1 if self._rounding.epsilon > torch.finfo(torch.float16).eps else 0.03
+        return 1e-5 if self._dtype == torch.float64 else 1e-3
 
     def batches(self, samples: Sequence[int]) -> list[Read]:
         """Read a batch, and return its first half, its second half and the whole, all with the same augmentation."""
@@ -166,9 +182,13 @@ class DryRuns:
         self._noise = self._noise and 1 - self._noise  # None stays None
 
     def _forward(self, samples: Sized, batch: Read, in_model: bool) -> Pass:
-        with kept_buffers(self._model, self._problem.traits.rewritten), _WithoutNoise(self._noise):  # noqa: SIM117
-            with Reductions(in_model).watching() as watcher:
-                return Pass(len(samples), batch.rows, self._problem.loss(self._model, samples), watcher)
+        with (
+            kept_buffers(self._model, self._problem.traits.rewritten),
+            _WithoutNoise(self._noise),
+            self._rounding,
+            Reductions(in_model).watching() as watcher,
+        ):
+            return Pass(len(samples), batch.rows, self._problem.loss(self._model, samples), watcher)
 
     def gradient(self, *losses: Tensor) -> list[Tensor]:
         """Return a sample of the elements of each parameter's gradient, for the sum of these losses."""
@@ -204,9 +224,21 @@ class DryRuns:
 
     def difference(self, found: Sequence[Tensor], expected: Sequence[Tensor]) -> float:
         """Return the relative error of the gradient `found`; 0 if it differs from `expected` only by rounding."""
-        norms = torch.stack([gradient.norm().double() for gradient in expected])
-        errors = torch.stack([(actual - exact).norm().double() for actual, exact in zip(found, expected, strict=True)])
-        # Each parameter's error is compared with the norm of its own gradient, plus 3% of the largest norm.
-        if not norms.isfinite().all() or (errors <= self.tolerance * (norms + 0.03 * norms.max())).all():
+        if measure_worst_error(found, expected) <= self.tolerance:
             return 0.0
+        errors, norms = _compute_errors(found, expected)
         return float((errors.norm() / norms.norm()).nan_to_num(1.0, 1.0))
+
+
+def measure_worst_error(found: Sequence[Tensor], expected: Sequence[Tensor]) -> float:
+    """Return the largest error of a parameter, relative to the norm of its gradient plus 3% of the largest norm."""
+    errors, norms = _compute_errors(found, expected)
+    if not norms.isfinite().all() or not errors.any():
+        return 0.0
+    return float((errors / (norms + 0.03 * norms.max())).max())
+
+
+def _compute_errors(found: Sequence[Tensor], expected: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
+    """Return the norm of each parameter's error, and that of its expected gradient."""
+    errors = torch.stack([(actual - exact).norm().double() for actual, exact in zip(found, expected, strict=True)])
+    return errors, torch.stack([gradient.norm().double() for gradient in expected])

@@ -20,7 +20,7 @@ import torch
 from torch import nn
 
 from harness.inspection.losses.counts import Rule, agree, candidates, fitting
-from harness.inspection.losses.dry_runs import DryRuns, Inspected, Pass
+from harness.inspection.losses.dry_runs import DryRuns, Inspected, Pass, measure_worst_error
 from harness.inspection.losses.graph import (
     Reduced,
     Size,
@@ -79,8 +79,10 @@ class _DryRun:
             return replace(next(self._propose_terms(terms)), is_untested=True)
         least_difference = 1.0
         for hypothesis in self._propose_terms(terms):
-            if not (difference := self._measure_difference(hypothesis)):
-                return hypothesis
+            gradient = self._compute_split_gradient(hypothesis)
+            difference = self._passes.difference(gradient, self._expected)
+            if not difference:
+                return self._add_hidden_terms(hypothesis, gradient)
             least_difference = min(least_difference, difference)
 
         # None fits. If the batch's own gradient does not repeat, the loss has noise or state, and its values decide.
@@ -97,7 +99,7 @@ class _DryRun:
             loss_sites |= {site for site, reduction in forward_pass.found.items() if reduction.is_loss}
         means = {site: term for site, term in terms.terms.items() if term.kind == "mean" and site in loss_sites}
         nearest = replace(terms, terms=means, is_weighted=any(term.is_counted for term in means.values()))
-        difference = self._measure_difference(nearest) or least_difference
+        difference = self._passes.difference(self._compute_split_gradient(nearest), self._expected) or least_difference
         nearest = replace(nearest, difference=difference, needs_pairs=self._needs_pairs())
         return replace(nearest, communicates=self._passes.communicates(self._batches[_WHOLE]))
 
@@ -161,10 +163,23 @@ class _DryRun:
         marked = {site: replace(term, is_injected=site in injected) for site, term in inside.terms.items()}
         return replace(inside, terms=marked, is_weighted=True, in_model=True)
 
-    def _measure_difference(self, terms: LossTerms) -> float:
-        """Return the relative error of the gradient that the two halves give with these terms."""
-        gradient = self._passes.in_halves(self._batches[:_WHOLE], terms)[1] if terms.is_weighted else self._by_samples
-        return self._passes.difference(gradient, self._expected)
+    def _add_hidden_terms(self, terms: LossTerms, gradient: Sequence[torch.Tensor]) -> LossTerms:
+        """Return a hypothesis that fits with this gradient, or the one with the model's terms if it fits much better.
+
+        The tolerance of a coarse format is far above its usual rounding, so it can hide a small auxiliary loss.
+        """
+        if terms.in_model or not self._passes.is_coarse:
+            return terms
+        of_half, of_whole = ([reduced.shape for reduced in _find_unwatched(seen)] for seen in self._seen[1:])
+        if of_half == of_whole:  # the model reduces nothing over its samples
+            return terms
+        inside = self._find_terms_in_model()
+        error_inside = measure_worst_error(self._compute_split_gradient(inside), self._expected)
+        return inside if 2 * error_inside < measure_worst_error(gradient, self._expected) else terms
+
+    def _compute_split_gradient(self, terms: LossTerms) -> list[torch.Tensor]:
+        """Return the gradient that the two halves give with these terms."""
+        return self._passes.in_halves(self._batches[:_WHOLE], terms)[1] if terms.is_weighted else self._by_samples
 
     def _needs_pairs(self) -> bool:
         """Return whether a batch of one sample fails, or has no usable gradient."""

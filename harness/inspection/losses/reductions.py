@@ -74,6 +74,7 @@ class Reduction:
         code: the code object of the calling function.
         is_loss: whether the call is one of torch's losses.
         reads_values: whether the count comes from the values of a tensor, apart from ignored labels.
+        count_dtype: the dtype to which the user's code has rounded the count, as in `mask.bfloat16().sum()`.
     """
 
     kind: Kind
@@ -85,6 +86,7 @@ class Reduction:
     is_loss: bool = False
     reads_values: bool = False
     labelled: Labelled | None = None
+    count_dtype: torch.dtype = torch.float64
 
 
 class Reductions(TorchFunctionMode):
@@ -233,7 +235,8 @@ class Reductions(TorchFunctionMode):
             count = 0.0  # the divisor was count.clamp(min=1), or max(count, 1)
         self._counted_none = False
         value = func(numerator, self._pooled(site) or (divisor if count else used))
-        return self._record(site, "divisor", count, used, value, reads_values=is_scalar)
+        dtype = divisor.dtype if isinstance(divisor, Tensor) and divisor.is_floating_point() else torch.float64
+        return self._record(site, "divisor", count, used, value, reads_values=is_scalar, count_dtype=dtype)
 
     def _is_clamped(self, value: Any) -> bool:
         return any(clamped is value for clamped in self._clamped)
