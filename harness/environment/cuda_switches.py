@@ -10,15 +10,16 @@ import torch
 @contextmanager
 def switched(tf32: bool | None, cudnn_benchmark: bool = False) -> Iterator[None]:
     """Run a block with the settings `hardware.tf32` and `hardware.cudnn_benchmark`. The defaults change nothing."""
-    old_benchmark = torch.backends.cudnn.benchmark
+    backends: Any = torch.backends
+    old_benchmark = backends.cudnn.benchmark
     if cudnn_benchmark:
-        torch.backends.cudnn.benchmark = True
+        backends.cudnn.benchmark = True
     try:
         with nullcontext() if tf32 is None else _switch_tf32(tf32):
             yield
     finally:
         if cudnn_benchmark:
-            torch.backends.cudnn.benchmark = old_benchmark
+            backends.cudnn.benchmark = old_benchmark
 
 
 @contextmanager

@@ -222,23 +222,23 @@ class DryRuns:
         self.gradient(forward_pass.loss * 0)
         return sites
 
-    def difference(self, found: Sequence[Tensor], expected: Sequence[Tensor]) -> float:
-        """Return the relative error of the gradient `found`; 0 if it differs from `expected` only by rounding."""
-        if measure_worst_error(found, expected) <= self.tolerance:
+    def difference(self, gradients: Sequence[Tensor], expected: Sequence[Tensor]) -> float:
+        """Return the relative error of some gradients; 0 if they differ from `expected` only by rounding."""
+        if measure_worst_error(gradients, expected) <= self.tolerance:
             return 0.0
-        errors, norms = _compute_errors(found, expected)
+        errors, norms = _compute_errors(gradients, expected)
         return float((errors.norm() / norms.norm()).nan_to_num(1.0, 1.0))
 
 
-def measure_worst_error(found: Sequence[Tensor], expected: Sequence[Tensor]) -> float:
+def measure_worst_error(gradients: Sequence[Tensor], expected: Sequence[Tensor]) -> float:
     """Return the largest error of a parameter, relative to the norm of its gradient plus 3% of the largest norm."""
-    errors, norms = _compute_errors(found, expected)
+    errors, norms = _compute_errors(gradients, expected)
     if not norms.isfinite().all() or not errors.any():
         return 0.0
     return float((errors / (norms + 0.03 * norms.max())).max())
 
 
-def _compute_errors(found: Sequence[Tensor], expected: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
+def _compute_errors(gradients: Sequence[Tensor], expected: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
     """Return the norm of each parameter's error, and that of its expected gradient."""
-    errors = torch.stack([(actual - exact).norm().double() for actual, exact in zip(found, expected, strict=True)])
+    errors = torch.stack([(actual - exact).norm().double() for actual, exact in zip(gradients, expected, strict=True)])
     return errors, torch.stack([gradient.norm().double() for gradient in expected])
