@@ -196,6 +196,10 @@ class Hardware(Component, ABC):
         """Return the device on which this process runs dry runs, without initializing the device."""
         return "cuda:0" if self.kind == "real" and self.device_per_rank else "cpu"
 
+    def device_for_evaluations(self) -> str:
+        """Return the device on which this process may evaluate snapshots while the workers pause."""
+        return "cpu"
+
     @property
     def how_to_share_memory(self) -> str:
         """Advice on how to make the workers of this hardware share memory; empty if nothing helps."""

@@ -88,6 +88,10 @@ class Gpus(Hardware):
         return notices
 
     @override
+    def device_for_evaluations(self) -> str:
+        return "cpu" if cuda.is_exclusive() else "cuda:0"
+
+    @override
     def move_servers(self, servers: range, have_own_hosts: bool) -> Hardware:
         return _GpusWithServers(**{field.name: getattr(self, field.name) for field in fields(Gpus)}, servers=servers)
 

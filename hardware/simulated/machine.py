@@ -78,6 +78,10 @@ class Simulated(Description):
         return BUILDER.get()(self, seed, named, num_servers)  # `build_simulation`, unless a prediction has replaced it
 
     @override
+    def device_for_evaluations(self) -> str:
+        return "cuda:0" if self.values_on == "cuda" else "cpu"
+
+    @override
     def check_alike(self, axes: Sequence[Axis]) -> None:
         from hardware.simulated.prediction.collapse.choice import refuse_uneven_ranks
 

@@ -404,7 +404,7 @@ class Problem(Component, ABC):
 
     @property
     def evaluates_on_device(self) -> bool:
-        """Whether `evaluate` takes a model on any device, so that workers can evaluate on their GPUs."""
+        """Whether `evaluate` takes a model on any device, so that it can run on the GPUs of a run."""
         return False
 
     @property

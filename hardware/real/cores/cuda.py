@@ -6,6 +6,7 @@ import re
 import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cache
 from typing import Any
 
 import torch
@@ -88,10 +89,16 @@ def versions() -> dict[str, Any]:
     return {name: version for name, version in by_name.items() if version}
 
 
-def _read_driver_version() -> str | None:
+@cache
+def is_exclusive() -> bool:
+    """Return whether a GPU of this machine admits only one process at a time, as on some clusters."""
+    return "Exclusive_Process" in _query_gpus("compute_mode")
+
+
+def _query_gpus(field: str) -> list[str]:
+    """Return the value that nvidia-smi has for each GPU; [] if it does not answer."""
     try:
-        command = ["nvidia-smi", "--query-gpu=driver_version", "--format=csv,noheader"]
-        lines = subprocess.run(command, capture_output=True, text=True, check=True, timeout=30).stdout.split()
+        command = ["nvidia-smi", f"--query-gpu={field}", "--format=csv,noheader"]
+        return subprocess.run(command, capture_output=True, text=True, check=True, timeout=30).stdout.split()
     except OSError, subprocess.SubprocessError:
-        return None
-    return lines[0] if lines else None
+        return []

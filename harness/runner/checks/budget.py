@@ -3,7 +3,7 @@
 from harness.errors import UserError, require
 from harness.runner.evaluation.live import EVERY_S
 from harness.runner.evaluation.snapshots import Evaluator
-from harness.runner.program.evaluation_place import find_obstacle_to_waiting
+from harness.runner.program.evaluation_place import choose_evaluation_device, find_obstacle_to_waiting
 from harness.runner.setup import Setup
 from harness.target import LOSS
 
@@ -65,7 +65,8 @@ def check_metric(setup: Setup, field: str, metric: str) -> None:
     if metric == LOSS:
         return
     seed = setup.settings.seed
-    metrics = Evaluator(setup.problem, seed).initial_metrics(setup.algorithm.seeds(seed))
+    evaluator = Evaluator(setup.problem, seed, choose_evaluation_device(setup))
+    metrics = evaluator.initial_metrics(setup.algorithm.seeds(seed))
     rule = f"must be a metric of problem={setup.choices['problem']}: use {', '.join(metrics)}"
     require(metric in metrics, field, rule, metric)
 

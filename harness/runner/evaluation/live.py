@@ -42,7 +42,7 @@ from harness.runner.evaluation.snapshots import (
     stamp_point,
 )
 from harness.runner.evaluation.waiting_points import Key, WaitingPoints, make_key
-from harness.runner.program.evaluation_place import EvaluationPlan, plan_evaluation
+from harness.runner.program.evaluation_place import EvaluationPlan, choose_evaluation_device, plan_evaluation
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
 
@@ -94,8 +94,10 @@ class Live(Monitor):
         self.trains, self._is_on_workers, self._steers = plan or plan_evaluation(setup)  # see `EvaluationPlan`
         self._cancelling = Cancelling()
         self._is_stopping = False
-        device = setup.problem.dry_run_device if self.trains and not self._is_on_workers else CPU
-        self.evaluator = Evaluator(setup.problem, setup.settings.seed, device, self._cancelling.possible)
+        device = choose_evaluation_device(setup) if self.trains and not self._is_on_workers else CPU
+        self.evaluator = Evaluator(
+            setup.problem, setup.settings.seed, device, self._cancelling.possible, self.show_note
+        )
         self._can_evaluate = True
         self._start_host_s = time.perf_counter()
         self._initial = [Observation(0.0, self._start_host_s, 0, 0, _NOTHING, milestone=-1)]
@@ -254,15 +256,10 @@ class Live(Monitor):
     def evaluate(self) -> None:
         count = self._waiting.sort()
         try:
-            for _ in range(count):
-                stamp = self._evaluate_next()
-                if self._last_row is None or stamp.samples >= self._last_row["progress/sample"]:
-                    self._last_row = self._make_row(self._last_row, stamp)
-                    self._curves.add(self._last_row)
-                    self._feedback.add_evaluation(stamp.samples, self._last_row)
-                    if "train/loss" in self._last_row:
-                        self._console.show_loss(self._last_row["train/loss"])
-            self.probes.evaluate()
+            with self.evaluator.borrow_gpu():
+                for _ in range(count):
+                    self._show_row(self._evaluate_next())
+                self.probes.evaluate()
             self._curves.keep_probes(self.probes.rows)
         except Cancelled:
             return
@@ -271,6 +268,15 @@ class Live(Monitor):
         except Exception as error:
             raise Unexpected.of(error) from error
         self._due_s = max(self._due_s, time.perf_counter() + EVERY_S)
+
+    def _show_row(self, stamp: Observation) -> None:
+        """Append the provisional row of an evaluated point, unless a later point has its row already."""
+        if self._last_row is None or stamp.samples >= self._last_row["progress/sample"]:
+            self._last_row = self._make_row(self._last_row, stamp)
+            self._curves.add(self._last_row)
+            self._feedback.add_evaluation(stamp.samples, self._last_row)
+            if "train/loss" in self._last_row:
+                self._console.show_loss(self._last_row["train/loss"])
 
     @override
     def cancel_evaluation(self) -> None:
@@ -368,10 +374,11 @@ class Live(Monitor):
         with self._console.phase(label, count, of="models evaluated", rate="") if label else silent as update:
             update(0)
             try:
-                for done in range(count):
-                    self._evaluate_next()
-                    update(done + 1)
-                self.probes.evaluate()
+                with self.evaluator.borrow_gpu():
+                    for done in range(count):
+                        self._evaluate_next()
+                        update(done + 1)
+                    self.probes.evaluate()
             except KeyboardInterrupt, Cancelled:
                 return KeyboardInterrupt("while the observed models were evaluated")
             except Exception as error:

@@ -6,7 +6,7 @@ computes its metrics. Large snapshots are mapped from files, so they are read in
 
 import math
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 from statistics import fmean
@@ -17,7 +17,9 @@ from torch import nn
 from harness.core.contract.observation import Observation
 from harness.core.serialization.spool import release_pages
 from harness.core.user_logs.logged import catch_logs
+from harness.environment.cuda_switches import switched
 from harness.environment.system import return_freed_memory
+from harness.errors import summarize_error
 from harness.inspection.eager import eager
 from harness.problems.base import Problem
 from harness.runner.data_turns import take_turn_to_use
@@ -39,8 +41,12 @@ Point = list[Observation]  # the snapshots of one evaluation point: the run's mo
 class Evaluator:
     """Loads snapshots into a problem's models, which are built once, and evaluates them.
 
+    A GPU is shared with the workers, so its memory is given back after each evaluation. If an evaluation fails there,
+    for lack of memory or in code that expects the CPU, it is repeated on the CPU, where all later ones run too.
+
     Args:
         cancellable: returns a context that another thread or a signal may end.
+        show_note: tells the user that the evaluations have left the GPU.
 
     Attributes:
         folder: the run's folder, which keeps what metrics pass to `wandb.log`; None to discard that.
@@ -52,8 +58,12 @@ class Evaluator:
         seed: int,
         device: torch.device = CPU,
         cancellable: Callable[[], AbstractContextManager[None]] = nullcontext,
+        show_note: Callable[[str], None] = lambda text: None,
     ) -> None:
-        self._problem = problem if device == CPU else problem.to(device)
+        self._problem = problem
+        self._moved: Problem | None = None  # the problem with its data on the GPU, as long as that is borrowed
+        self._is_borrowing = False
+        self._show_note = show_note
         self._seed = seed
         self._device = device
         self._cancellable = cancellable
@@ -87,12 +97,12 @@ class Evaluator:
         if seen.metrics is not None:  # the workers have evaluated the model
             return dict(seen.metrics)
         with catch_logs(self.folder, None if seen.is_probe else seen.samples):
-            return self._evaluate_models(self.models(seen))
+            return self._evaluate(lambda problem: self._evaluate_models(self.models(seen), problem))
 
     def test_final_model(self, seen: Observation) -> dict[str, float]:
         """Return the metrics of a snapshot on the whole test set."""
         with catch_logs():  # the last row has logged this model's pictures
-            return self._evaluate_models(self.models(seen), self._problem._copy_for_summary())
+            return self._evaluate(lambda problem: self._evaluate_models(self.models(seen), problem._copy_for_summary()))
 
     def look_ahead(self, coming: Sequence[Point]) -> None:
         """Begin to evaluate the next point and those after it, if the problem can do that in one pass over its data."""
@@ -112,11 +122,60 @@ class Evaluator:
 
     def initial_metrics(self, seeds: Sequence[int]) -> dict[str, float]:
         """Return the metrics of the initial model. With several seeds, the models form an ensemble."""
-        self._built.clear()
-        models = [self._get_model(seed, seeds[:row].count(seed))[0] for row, seed in enumerate(seeds)]
-        with catch_logs(self.folder, 0):
-            values = self._evaluate_models(models)
+
+        def evaluate(problem: Problem) -> dict[str, float]:
+            self._built.clear()
+            models = [self._get_model(seed, seeds[:row].count(seed))[0] for row, seed in enumerate(seeds)]
+            with catch_logs(self.folder, 0):
+                return self._evaluate_models(models, problem)
+
+        values = self._evaluate(evaluate)
         return_freed_memory()  # free the memory of the initial parameters
+        return values
+
+    @contextmanager
+    def borrow_gpu(self) -> Iterator[None]:
+        """Run a block of evaluations, and give the GPU's memory back only at its end."""
+        if self._is_borrowing:
+            yield
+            return
+        self._is_borrowing = True
+        try:
+            yield
+        finally:
+            self._is_borrowing = False
+            self._release_gpu()
+
+    def _release_gpu(self) -> None:
+        """Free the data, the cached memory and a large model's frozen parameters, if the GPU has been used."""
+        if self._moved is None:
+            return
+        self._moved = None
+        if self._problem.is_large:
+            self._built.clear()
+        with suppress(RuntimeError):  # after a kernel has failed, every call of CUDA does
+            torch.cuda.empty_cache()
+
+    def _evaluate(self, evaluate: Callable[[Problem], dict[str, float]]) -> dict[str, float]:
+        """Call a function that builds and evaluates models, with the problem on their device."""
+        if self._device == CPU:
+            return evaluate(self._problem)
+        with self.borrow_gpu():
+            try:
+                torch.cuda.init()  # only then does a seed reach the GPU's generator
+                if self._moved is None:
+                    self._moved = self._problem.without_kernel().to(self._device)
+                with switched(tf32=False):  # the metrics must not depend on the device beyond rounding
+                    return evaluate(self._moved)
+            except Exception as error:  # the user's code may raise anything
+                if self._problem.dry_run_device != CPU:  # the model runs only on a GPU
+                    raise
+                reason = summarize_error(error)
+            self._built.clear()
+            self._device = CPU
+            self._release_gpu()
+        values = evaluate(self._problem)  # an error that is not the GPU's comes again here
+        self._show_note(f"the model is evaluated on the CPU from now on, since that has failed on the GPU: {reason}")
         return values
 
     def _get_model(self, seed: int, copy_number: int) -> tuple[nn.Module, dict[str, torch.Tensor]]:
@@ -130,9 +189,8 @@ class Evaluator:
             self._built[seed, copy_number] = model, {name: buffer.clone() for name, buffer in model.named_buffers()}
         return self._built[seed, copy_number]
 
-    def _evaluate_models(self, models: Sequence[nn.Module], problem: Problem | None = None) -> dict[str, float]:
+    def _evaluate_models(self, models: Sequence[nn.Module], problem: Problem) -> dict[str, float]:
         """Return the metrics of a model or an ensemble. The random seed is fixed, so that the metrics repeat."""
-        problem = problem or self._problem
         with (
             take_turn_to_use(problem),
             torch.no_grad(),

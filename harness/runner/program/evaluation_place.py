@@ -4,6 +4,10 @@ Asynchronous algorithms, those with servers, `pipedream` and `data=streamed` nee
 TorchScript modules or quantized parameters, and a user's algorithm that does not set `observes_together`. The main
 process then needs memory for the whole model.
 
+The main process evaluates on the first worker's GPU, while the workers pause. It cannot if that GPU admits only one
+process. Nor can it under torchrun, where it would wait for a collective of its own rank that waits for a paused rank.
+In both cases the workers evaluate if they can.
+
 An evaluation *steers* if its metric decides the very next step, through the schedule or `budget.patience`. All workers
 must then wait for it. That works only where real workers could evaluate, and the simulator keeps to that rule.
 """
@@ -44,6 +48,15 @@ def plan_evaluation(setup: Setup) -> EvaluationPlan:
     """Return how the models of a checked run are evaluated."""
     has_model = setup.algorithm.compared_with != "nothing"
     return EvaluationPlan(has_model, evaluates_on_workers(setup), bool(list_steering_metrics(setup)))
+
+
+def choose_evaluation_device(setup: Setup) -> torch.device:
+    """Return the device on which this process evaluates a checked run's model."""
+    problem = setup.problem
+    device = torch.device(setup.hardware.device_for_evaluations())
+    if device.type != "cpu" and problem.evaluates_on_device and not problem.is_fake:
+        return device
+    return problem.dry_run_device
 
 
 def evaluates_on_workers(setup: Setup) -> bool:
@@ -117,7 +130,8 @@ def is_on_workers(
     # Workers help only with a split model, or on their devices. Otherwise one CPU evaluates the whole model anyway.
     do_workers_help = algorithm.splits_model or problem.evaluates_on_device
     if wanted == "auto":
-        is_worthwhile = do_workers_help and problem.is_large
+        main_lacks_gpu = hardware.device_per_rank and hardware.device_for_evaluations() == "cpu"
+        is_worthwhile = (do_workers_help and problem.is_large) or (main_lacks_gpu and problem.evaluates_on_device)
         if not is_worthwhile and problem.dry_run_device.type == "cpu":  # a model that needs a GPU is left to workers
             return False
     reason = _explain_not_on_workers(algorithm, problem, data, choices)
