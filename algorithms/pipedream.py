@@ -80,7 +80,9 @@ class PipeDream(SplitAlgorithm):
         check_cuts(problem, self.balance, self.batch_size, num_workers, no_ties)  # refuses ties across stages
         metrics = {"pipeline/bubble_frac": 0.0}
         notes = notes_of_stages(self.optimizer, num_workers)
-        return Preflight([Axis(num_workers, own_batches=False)], metrics, notes, direct_pairs=ring_pairs(num_workers))
+        axes = [Axis(num_workers, own_batches=False)]
+        pairs = ring_pairs(num_workers)
+        return Preflight(axes, metrics, notes, direct_pairs=pairs, batched_pairs=pairs)
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

@@ -39,6 +39,7 @@ NEEDS = {  # feature -> module -> names in it; "old|new" is a name that differs 
     "a resumed run of DistributedDataParallel": {"torch": "distributed.Reducer._rebuild_buckets"},
     "compiled blocks": {"torch._dynamo": "callback_handler config config.recompile_limit"},
     "FSDP": {"torch.distributed.fsdp": "FSDPModule._set_unshard_async_op"},
+    "the warm-up of FSDP": {"torch": "_chunk_cat _foreach_copy_"},
     "FSDP in float8": {
         "torch": "_foreach_norm",
         "torch.distributed.fsdp": "FSDPModule._get_fsdp_state",

@@ -152,7 +152,7 @@ class Mixing(Component, ABC):
         edges = frozenset((i, j) for i, j in np.argwhere(sum(self._iterate_dense(num_workers))).tolist() if i != j)
         metrics = {"mixing/spectral_gap": gap}
         notes = self.notices(num_workers)
-        return Preflight(metrics=metrics, notes=notes, direct_pairs=edges, period=period)
+        return Preflight(metrics=metrics, notes=notes, direct_pairs=edges, period=period, batched_pairs=edges)
 
     def require_symmetric(self, num_workers: int) -> None:
         """Raise a `UserError` that names suitable graphs, unless W is symmetric and the same at every step."""

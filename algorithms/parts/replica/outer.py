@@ -145,6 +145,7 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
         outer_axes = [replace(axis, name="replica") for axis in outer.axes or [Axis(num_workers // size)]]
         # One simulated worker stands for all that are `alike`. With servers none are, as only a replica's leader sends.
         inner_axes = [replace(axis, alike=axis.alike and not self.servers()) for axis in inner.axes]
+        leaders = self.leaders(num_workers)
         return replace(
             outer,
             axes=[*outer_axes, *inner_axes],
@@ -153,7 +154,8 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
             compute_dtype=inner.compute_dtype,
             float8=inner.float8,
             eager_parts=inner.eager_parts,
-            direct_pairs=_expand_direct_pairs(outer, inner, size, self.leaders(num_workers)),
+            direct_pairs=_expand_pairs(outer.direct_pairs, inner.direct_pairs, size, leaders),
+            batched_pairs=_expand_pairs(outer.batched_pairs, inner.batched_pairs, size, leaders),
         )
 
     def _inherits_preflight(self) -> bool:
@@ -169,12 +171,12 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
         return [f"algorithm.inner.num_workers={size} makes one replica of all workers, with no other to average: {fix}"]
 
 
-def _expand_direct_pairs(
-    outer: Preflight, inner: Preflight, size: int, leaders: Sequence[int]
+def _expand_pairs(
+    outer: frozenset[tuple[int, int]], inner: frozenset[tuple[int, int]], size: int, leaders: Sequence[int]
 ) -> frozenset[tuple[int, int]]:
-    """Expand the direct pairs of replicas, and the pairs inside each replica, to pairs of global ranks."""
+    """Expand the pairs of replicas, and the pairs inside each replica, to pairs of global ranks."""
     across = set[tuple[int, int]]()
-    for source, target in outer.direct_pairs:
+    for source, target in outer:
         across.update((source * size + offset, target * size + offset) for offset in range(size))
-    inside = {(leader + source, leader + target) for source, target in inner.direct_pairs for leader in leaders}
+    inside = {(leader + source, leader + target) for source, target in inner for leader in leaders}
     return frozenset(across | inside)

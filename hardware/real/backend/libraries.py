@@ -28,11 +28,13 @@ class Connections:
         pairs: the pairs of global ranks whose messages go over NCCL.
         untimed: returns a context in which the run's clock is paused.
         on_cpus: the global ranks without a GPU. A group with one of them uses gloo.
+        batched_pairs: those `pairs` whose messages are all in batches, which use the group's communicator.
     """
 
     pairs: Pairs = ()
     untimed: Callable[[], AbstractContextManager[object]] = nullcontext
     on_cpus: tuple[int, ...] = ()
+    batched_pairs: Pairs = ()
 
 
 class Library:
@@ -156,7 +158,7 @@ class Nccl(Library):
         for peer in sorted(self._pairs):
             self._pairs.pop(peer).shutdown()
 
-    def connect(self, peers: Sequence[int]) -> None:
+    def connect(self, peers: Sequence[int], batched_peers: Sequence[int]) -> None:
         """Use each communicator and connection once. All ranks of the group call this.
 
         The first use blocks the host until the other ranks arrive, and is far slower than later uses. Communicators of
@@ -164,6 +166,7 @@ class Nccl(Library):
 
         Args:
             peers: the ranks that this one exchanges messages with, in increasing order.
+            batched_peers: those of them that it sends only batches, as in gossip. These get no communicator.
         """
 
         def make_element() -> torch.Tensor:
@@ -178,7 +181,7 @@ class Nccl(Library):
             finish(self.batch([(receives, make_element(), peer) for peer in peers for receives in (False, True)]))
         for peer in peers:
             is_neighbor = abs(peer - self._rank) in (1, self._size - 1)  # the first and the last rank are neighbors too
-            if is_neighbor:  # the lower rank sends first, and then the higher one
+            if is_neighbor and peer not in batched_peers:  # the lower rank sends first, and then the higher one
                 finish(self.message(receives=peer < self._rank, tensor=make_element(), peer=peer))
                 finish(self.message(receives=peer > self._rank, tensor=make_element(), peer=peer))
 

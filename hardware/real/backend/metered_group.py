@@ -108,7 +108,8 @@ class MeteredGroup(dist.ProcessGroup):
             self._gloo = Gloo(options, timeout, address)
             if name == "nccl":
                 self.nccl = Nccl(options, timeout, device)
-                self.nccl.connect(self._routes.direct_peers)
+                batched = routes.Routes(connections.batched_pairs, ranks, options.group_rank)
+                self.nccl.connect(self._routes.direct_peers, batched.direct_peers)
         gloo_threads.arrange_new()  # gives the threads that gloo has just started the scheduling policy of the others
         self._shared = SharedGroup(progress, self._gloo.backend, timeout.total_seconds()) if progress else None
 

@@ -85,6 +85,7 @@ class Preflight:
         float8: the float8 recipe of the model's linear layers; None if no layer uses float8.
         eager_parts: the parts of a step that a real run leaves eager; None if it compiles nothing.
         first_average: the step in which the replicas first average. A run that ends earlier cannot win a comparison.
+        batched_pairs: those `direct_pairs` whose messages are all in batches, and so need no communicator of their own.
     """
 
     axes: Sequence[Axis] = ()
@@ -100,6 +101,7 @@ class Preflight:
     float8: str | None = None
     eager_parts: Sequence[str] | None = None
     first_average: int = 0
+    batched_pairs: frozenset[tuple[int, int]] = frozenset()
 
     def __post_init__(self) -> None:
         require(self.period is None or self.period >= 1, "Preflight.period", "must be >= 1 or None", self.period)
