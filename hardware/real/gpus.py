@@ -82,7 +82,8 @@ class Gpus(Hardware):
             raise UserError("hardware.backend=nccl: this torch was built without NCCL: set hardware.backend=gloo")
         limit = f"must be at most {num_gpus}, one for each CUDA device"
         rule = f"{limit}, with hardware.backend=nccl (gloo lets workers share)"
-        require(ranks - servers_on_gpus <= num_gpus, "hardware.num_workers", rule, ranks - servers_on_gpus)
+        workers = ranks - servers_on_gpus
+        require(workers <= num_gpus or cuda.may_nccl_share_gpus(), "hardware.num_workers", rule, workers)
         if ranks > 1 and self._library == "nccl":
             notices += nccl_memory.note_shortage(nccl_memory.read_free_bytes())
         return notices
@@ -121,7 +122,8 @@ class Gpus(Hardware):
     @property
     def _library(self) -> str:
         """The backend in use: gloo if a server shares a worker's GPU, since NCCL takes one rank for each GPU."""
-        return self.backend if self._ranks_on_gpus <= len(self._devices) else "gloo"
+        is_possible = self._ranks_on_gpus <= len(self._devices) or cuda.may_nccl_share_gpus()
+        return self.backend if is_possible else "gloo"
 
     @property
     def _placed(self) -> list[int]:

@@ -3,6 +3,7 @@
 A communicator has one stream, here a thread. A kernel holds it until all its messages have arrived, however small they
 are. Single messages use the communicator of their two ranks, batches and collectives that of the group. Tags are
 ignored. So what would hang over NCCL times out here. Waits block the host, which is stricter than CUDA.
+Two ranks on one GPU are refused, unless their NCCL_HOSTID differs.
 
 With torch 2.16 or later, or with PRETENDED_NCCL2=1, the stand-in is that of ProcessGroupNCCL2.
 """
@@ -50,6 +51,8 @@ class PretendedNccl(dist.ProcessGroupGloo):
         chosen = dist.ProcessGroupGloo._Options()
         chosen._timeout, chosen._devices = options._timeout, [self.create_device(hostname="127.0.0.1")]
         super().__init__(store, rank, size, chosen)
+        store.set(f"seat {rank}", f"{os.environ.get('NCCL_HOSTID')} {torch.cuda.current_device()}")
+        assert len({store.get(f"seat {peer}") for peer in range(size)}) == size, "Duplicate GPU detected"
         self.streams = defaultdict(lambda: ThreadPoolExecutor(1))  # by peer; None for the group's
 
     def collective(self, name, *arguments):

@@ -91,6 +91,16 @@ def request_early_connections() -> None:
     os.environ.setdefault("NCCL_RUNTIME_CONNECT", "0")
 
 
+def pose_as_host(rank: int) -> None:
+    """Let NCCL take this process for a host of its own, so that it accepts other ranks on the same GPU.
+
+    NCCL refuses two ranks with the same GPU and the same hash of their host (`initTransportsRank` in src/init.cc), and
+    `NCCL_HOSTID` replaces what is hashed (src/misc/utils.cc). That also works in versions which do not know
+    `NCCL_MULTI_RANK_GPU_ENABLE`. The ranks then exchange their tensors over the loopback's sockets.
+    """
+    os.environ |= {"NCCL_HOSTID": f"twinclock-{rank}", "NCCL_NET": "Socket", "NCCL_MNNVL_ENABLE": "0"}
+
+
 class Nccl(Library):
     """NCCL on one GPU, with a communicator for the group and one for each pair that exchanges single messages.
 

@@ -14,6 +14,8 @@ import torch.distributed as dist
 
 from harness.environment import install_torch
 
+SHARING_VARIABLE = "NCCL_MULTI_RANK_GPU_ENABLE"
+
 
 @dataclass(frozen=True)
 class CudaDevice:
@@ -81,9 +83,14 @@ def has_nccl() -> bool:
     return dist.is_available() and dist.is_nccl_available()
 
 
+def may_nccl_share_gpus() -> bool:
+    """Return whether the environment lets several ranks of NCCL use one GPU, which is good only for tests."""
+    return os.environ.get(SHARING_VARIABLE) == "1"
+
+
 def versions() -> dict[str, Any]:
     """Return the versions of the driver and of torch's CUDA and NCCL; unknown versions are left out."""
-    by_name: dict[str, Any] = {"cuda": torch.version.cuda, "driver": _read_driver_version()}
+    by_name: dict[str, Any] = {"cuda": torch.version.cuda, "driver": next(iter(_query_gpus("driver_version")), None)}
     if has_nccl() and torch.cuda.is_available():
         by_name["nccl"] = ".".join(map(str, torch.cuda.nccl.version()))
     return {name: version for name, version in by_name.items() if version}

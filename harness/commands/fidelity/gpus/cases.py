@@ -31,7 +31,7 @@ class Case:
         algorithm: the option of `algorithm`, and the settings common to both runs.
         values: the settings of the run whose values are compared.
         timed: the settings of the timed run; "" for no timed run.
-        least_gpus: the number of GPUs that the case needs, including a server's.
+        least_gpus: the number of ranks that the case needs, including a server. They share GPUs if there are fewer.
         resumes: whether the run whose values are compared is stopped, and resumed from its checkpoint.
     """
 

@@ -1,4 +1,8 @@
-"""Runs one case on the GPUs, on the CPU and on the simulated twin, and compares the results."""
+"""Runs one case on the GPUs, on the CPU and on the simulated twin, and compares the results.
+
+If a case has more ranks than the machine has GPUs, the ranks share these, and still use NCCL. That shows wrong values
+and hangs, but no times. On a single GPU every case has at least two ranks, and is timed with one worker if it can be.
+"""
 
 import shlex
 from collections.abc import Callable, Sequence
@@ -8,6 +12,7 @@ from pathlib import Path
 
 from safetensors.torch import load_file
 
+from hardware.real.cores.cuda import SHARING_VARIABLE
 from harness.commands.fidelity.gpus.cases import Case, Choice
 from harness.commands.fidelity.gpus.isolated import Ended, run_command
 from harness.commands.fidelity.gpus.machine import Machine
@@ -31,6 +36,7 @@ class Result:
     """The result of one case.
 
     Args:
+        num_gpus, num_ranks: those of the run whose values are compared. With more ranks than GPUs, they share these.
         skipped: why the case has not run, or "".
         commands: its commands, in order.
         losses: the final train/loss on the GPUs and on the CPU.
@@ -42,6 +48,7 @@ class Result:
 
     case: Case
     num_gpus: int = 0
+    num_ranks: int = 0
     skipped: str = ""
     commands: list[str] = field(default_factory=list)
     losses: tuple[float, float] | None = None
@@ -49,6 +56,11 @@ class Result:
     rates: dict[str, float] = field(default_factory=dict)
     shares: dict[str, dict[str, float]] = field(default_factory=dict)
     failures: list[tuple[str, Ended | None]] = field(default_factory=list)
+
+    @property
+    def shares_gpus(self) -> bool:
+        """Whether the values come from ranks that have shared a GPU."""
+        return self.num_ranks > self.num_gpus
 
     @property
     def is_wrong(self) -> bool:
@@ -77,22 +89,23 @@ class Check:
         case = self._case
         count = len(self._machine.devices)
         requested = self._choice.num_workers
-        needed = max(case.least_gpus, (requested or 0) + case.servers)
-        if needed > count:
-            self.result.skipped = f"needs {needed} GPUs, and there {f'are {count}' if count > 1 else 'is 1'}"
-            return
-        workers = requested or case.workers(count)
-        if workers + case.servers < case.least_gpus:
+        workers = requested or case.workers(max(count, case.least_gpus, 1 if self._machine.is_exclusive else 2))
+        ranks = workers + case.servers
+        if ranks < case.least_gpus:
             self.result.skipped = f"needs hardware.num_workers={case.least_gpus - case.servers} or more"
             return
-        self.result.num_gpus = workers + case.servers
-        common = [*f"algorithm={case.algorithm}".split(), f"hardware.num_workers={workers}", *USUAL]
-        parts = [self._compare_values]
-        if case.timed:
-            parts += [self._time_gpus, self._predict]
-        for part in parts:
+        if ranks > count and self._machine.is_exclusive:
+            self.result.skipped = f"needs {ranks} GPUs, and there {f'are {count}' if count > 1 else 'is 1'}"
+            return
+        self.result.num_ranks = ranks
+        self.result.num_gpus = min(ranks, count)
+        parts = [(self._compare_values, workers)]
+        timed_workers = requested or case.workers(max(count, case.least_gpus))
+        if case.timed and timed_workers + case.servers <= count:  # the times of ranks that share a GPU mean nothing
+            parts += [(self._time_gpus, timed_workers), (self._predict, timed_workers)]
+        for part, num_workers in parts:
             try:
-                part(common)
+                part([*f"algorithm={case.algorithm}".split(), f"hardware.num_workers={num_workers}", *USUAL])
             except _Failed as failure:
                 self.result.failures.append(failure.args)
             except Exception as error:  # for example, a run has not written an expected file
@@ -170,8 +183,10 @@ class Check:
     def _run_command(
         self, name: str, title: str, settings: Sequence[str], status: int = 0, meanwhile: Callable[[], object] = tuple
     ) -> None:
-        self.result.commands.append(f"twinclock run {shlex.join(settings)}")
-        ended = run_command(settings, self._folder / f"{name}.log", self._limit_s, meanwhile)
+        variables = {SHARING_VARIABLE: "1"} if self.result.shares_gpus and name in ("values", "resumed") else {}
+        assignments = [f"{variable}={value}" for variable, value in variables.items()]
+        self.result.commands.append(shlex.join([*assignments, "twinclock", "run", *settings]))
+        ended = run_command(settings, variables, self._folder / f"{name}.log", self._limit_s, meanwhile)
         if ended.status is None:
             raise _Failed(f"{title} did not end within {self._limit_s:g} s", ended)
         if ended.status != status:

@@ -9,7 +9,7 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from runpy import run_path
@@ -73,10 +73,13 @@ def isolated(
     return Ended(status, log.read_text("utf-8", "replace"))
 
 
-def run_command(arguments: Sequence[str], log: Path, limit_s: float, meanwhile: Callable[[], object] = tuple) -> Ended:
-    """Run `twinclock run` with these arguments in a new process; see `isolated`."""
+def run_command(
+    arguments: Sequence[str], variables: Mapping[str, str], log: Path, limit_s: float, meanwhile: Callable[[], object]
+) -> Ended:
+    """Run `twinclock run` with these arguments and further environment variables in a new process; see `isolated`."""
 
     def run() -> None:
+        os.environ.update(variables)
         sys.argv = [os.path.join(ROOT, "run.py"), *arguments]
         run_path(sys.argv[0], run_name="__main__")
 

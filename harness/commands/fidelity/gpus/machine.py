@@ -36,11 +36,13 @@ class Machine:
     Args:
         facts: versions, the processor, and the variables that NCCL and CUDA read.
         topology: the table of `nvidia-smi topo -m`; "" if there is none.
+        is_exclusive: whether a GPU admits only one process, so that ranks cannot share it.
     """
 
     devices: list[cuda.CudaDevice]
     facts: dict[str, Any]
     topology: str
+    is_exclusive: bool = False
 
     @classmethod
     def here(cls) -> Machine:
@@ -54,7 +56,7 @@ class Machine:
         facts |= {"processor": f"{processor()}, {len(allowed_cpus())} usable CPUs"}
         prefixes = ("NCCL_", "TORCH_NCCL_", "NVIDIA_TF32_OVERRIDE", "PYTORCH_CUDA_ALLOC_CONF", "CUDA_LAUNCH_BLOCKING")
         facts |= {name: value for name, value in sorted(os.environ.items()) if name.startswith(prefixes)}
-        return cls(cuda.devices(), facts, _read_topology())
+        return cls(cuda.devices(), facts, _read_topology(), cuda.is_exclusive())
 
     def twin(self) -> list[str]:
         """Return the overrides of the simulated twin."""

@@ -27,9 +27,13 @@ def verdict(result: Result) -> str:
         return f"not run: {result.skipped}"
     phrases = [f"FAILED: {sentence}" for sentence, _ in result.failures]
     if result.difference is not None:
-        phrases += [f"values {'agree' if result.difference <= TOLERANCE else 'DIFFER'} ({result.difference:.0e})"]
+        gpus = "one GPU" if result.num_gpus == 1 else f"{result.num_gpus} GPUs"
+        sharing = f" with {result.num_ranks} ranks on {gpus}" if result.shares_gpus else ""
+        outcome = "agree" if result.difference <= TOLERANCE else "DIFFER"
+        phrases += [f"values {outcome} ({result.difference:.0e}){sharing}"]
     if "real" in result.rates:
-        phrases += [f"{written(result.rates['real'])} samples/s"]
+        alone = " with one worker" if result.shares_gpus else ""
+        phrases += [f"{written(result.rates['real'])} samples/s{alone}"]
     if "real" in result.rates and "predicted" in result.rates:
         phrases += [f"predicted time {signed(result.rates['real'] / result.rates['predicted'] - 1)}"]
     return "; ".join(phrases)

@@ -4,6 +4,7 @@ import getpass
 import os
 import socket
 import time
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -72,7 +73,7 @@ def test_the_report_lists_failed_runs_and_cases_that_need_more_gpus(tmp_path, mo
     )
     monkeypatch.setattr(checking, "run_command", lambda *arguments: next(ends))
     choice = Choice.of(["hardware=gpus", "algorithm=ddp,parallel_3d"])
-    checks = [Check(case, choice, machine(), tmp_path, 5.0) for case in choice.cases]
+    checks = [Check(case, choice, replace(machine(), is_exclusive=True), tmp_path, 5.0) for case in choice.cases]
     for check in checks:
         check.run()
     text = report(machine(), [check.result for check in checks])
@@ -84,6 +85,21 @@ def test_the_report_lists_failed_runs_and_cases_that_need_more_gpus(tmp_path, mo
     ]
     assert all(each in text for each in [*said, "Traceback", "570.86.15", NVLINK, "twinclock run algorithm=ddp"])
     assert [check.result.is_wrong for check in checks] == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "count", "workers"),
+    [("ddp", 1, [2, 1, 1]), ("gossip", 1, [2]), ("parameter_server", 1, [1]), ("parallel_3d", 2, [4])],
+)
+def test_ranks_that_share_a_gpu_are_never_timed(algorithm, count, workers, tmp_path, monkeypatch):
+    monkeypatch.setattr(checking, "run_command", lambda *arguments: Ended(1, ""))
+    choice = Choice.of(["hardware=gpus", f"algorithm={algorithm}"])
+    check = Check(choice.cases[0], choice, machine(count=count), tmp_path, 5.0)
+    check.run()
+    values, *timed = commands = check.result.commands
+    assert [int(command.partition("hardware.num_workers=")[2][0]) for command in commands] == workers
+    assert values.startswith("NCCL_MULTI_RANK_GPU_ENABLE=1 twinclock run ")
+    assert all(command.startswith("twinclock run ") for command in timed)
 
 
 @pytest.mark.parametrize("difference", [1e-6, float("nan")])
@@ -113,3 +129,19 @@ def test_a_family_and_a_resume_agree_with_the_cpu_on_pretended_gpus(tmp_path):
     text = next(Path(tmp_path).glob("runs/fidelity/*/report.md")).read_text()
     assert text.count("values agree") == 2 and "predicted time" in text and "twinclock run resume=" in text
     assert os.fspath(tmp_path) not in text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("gpu", ["pretended", pytest.param("real", marks=pytest.mark.gpu)])
+def test_ranks_of_nccl_that_share_one_gpu_agree_with_the_cpu(gpu, tmp_path):
+    words = ["fidelity", "hardware=gpus", "algorithm=gossip"]
+    if gpu == "pretended":
+        script = ROOT / "tests/support/pretended_gpus.py"
+        done = python(script, *words, cwd=tmp_path, PYTHONPATH=str(ROOT), PRETENDED_GPUS="1")
+    else:
+        code = "import sys; from harness.commands.dispatch import main; sys.exit(main())"
+        done = python("-c", code, *words, cwd=tmp_path, PYTHONPATH=str(ROOT), CUDA_VISIBLE_DEVICES="0")
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "values agree" in done.stdout and "with 2 ranks on one GPU" in done.stdout
+    assert "samples/s" not in done.stdout
+    assert '"backend": "nccl"' in next(tmp_path.glob("runs/fidelity/*/*/values/manifest.json")).read_text()
