@@ -26,8 +26,8 @@ docs/guides/launcher.md has the limits that many scripts meet. These are rarer:
 - The launcher's memory grows by about 600 bytes a step with two ranks, and faster if a simulated rank takes no steps.
 - In a real launch, the wait in a `recv` without a source rank counts as communication, and not as idle time.
 - A script that uses Hydra 1.3.8 fails in a real launch, as it does under torchrun.
-- Simulated ranks fork the workers of a `DataLoader`, although Python's default is a fork server. So
-  a script that lacks `if __name__ == "__main__"` can work in a simulation, and fail for real.
+- The workers of a simulated `DataLoader` must be picklable, but they are forked and do not import the script again. So
+  a script that lacks `if __name__ == "__main__"`, or defines its dataset there, can work and yet fail for real.
 - A simulated host issues at most 128 steps ahead of its GPU. A real host waits when its queue of kernels is full.
 - Until a script first uses `cuda`, its operators on the CPU are charged at the speed of the simulated GPU.
 - On simulated GPUs, the messages of a gloo group travel over the links of the GPUs.

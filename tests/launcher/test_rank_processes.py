@@ -238,7 +238,7 @@ def test_pdb_stops_in_the_rank_that_is_shown(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_rank_forks_unless_its_script_sets_another_start_method(launch, monkeypatch):
+def test_a_rank_names_the_start_method_that_python_would(launch, monkeypatch):
     as_in_python_3_14 = {"_default_context": multiprocessing.get_context("forkserver"), "_actual_context": None}
     for name, value in as_in_python_3_14.items():
         monkeypatch.setattr(multiprocessing.context._default_context, name, value)
@@ -248,7 +248,7 @@ def test_a_rank_forks_unless_its_script_sets_another_start_method(launch, monkey
             multiprocessing.set_start_method("spawn")
         print(multiprocessing.get_start_method())
     """
-    assert launch(script)[1] == ["[rank0] fork", "[rank1] spawn"]
+    assert launch(script)[1] == ["[rank0] forkserver", "[rank1] spawn"]
 
 
 def test_async_save_works_during_training(launch, tmp_path):

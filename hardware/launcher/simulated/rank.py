@@ -6,7 +6,6 @@ import gc
 import io
 import logging
 import mmap
-import multiprocessing.context
 import multiprocessing.process
 import multiprocessing.util
 import os
@@ -46,6 +45,7 @@ from hardware.launcher.simulated.script_costs import ScriptCosts
 from hardware.launcher.simulated.spawns.child import Child, allow_gpus
 from hardware.launcher.simulated.spawns.parent import Parent, guard_other_processes
 from hardware.launcher.simulated.spawns.server import Server
+from hardware.launcher.simulated.timing.default_start import fork_by_default, fork_in_child
 from hardware.launcher.simulated.virtual_time import RankClock
 from hardware.simulated.costs.gpu_meter import end_kernel
 from hardware.simulated.devices.shared_core import SharedCore
@@ -103,7 +103,7 @@ class Life:
         torch_world.belong_to(torch_world.RankWorld(fabric, device))
         patches.become(rank, clock, RankStore(engine), machine.num_ranks, parent)
         _forget_the_launcher()
-        _fork_by_default()
+        fork_by_default()
         if has_gpus(machine.compute):
             allow_gpus()
         _set_up_process(self.environments[rank], has_gpus(self.simulation.machine.compute))
@@ -183,7 +183,7 @@ class Life:
             return
         if not self.children[rank].is_forked:
             script.prepare()
-        script.explain(rank, partial(self.children[rank].run, _fork_by_default, patches.call_before_group))
+        script.explain(rank, partial(self.children[rank].run, fork_in_child, patches.call_before_group))
 
 
 def _end_step(engine: RankEngine, parent: Parent | None, parameters: object) -> None:
@@ -212,15 +212,6 @@ def _forget_the_launcher() -> None:
     patch(weakref.finalize, "_registry", {})  # the patch keeps the old entries: freeing them would copy 4 MB
     patch(weakref.finalize, "_registered_with_atexit", False)
     torch.set_num_threads(torch.get_num_threads())  # else the script's threads race to replace the pool, and one fails
-
-
-def _fork_by_default() -> None:
-    """Make fork the default start method, as it is before Python 3.14. The script may still set another one.
-
-    Only a forked process, such as a DataLoader's worker, inherits virtual time and the simulated GPUs.
-    """
-    multiprocessing.set_start_method(None, force=True)
-    patch(multiprocessing.context._default_context, "_default_context", multiprocessing.get_context("fork"))
 
 
 def _set_up_process(environment: Mapping[str, str], with_gpus: bool) -> None:

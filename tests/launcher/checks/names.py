@@ -108,6 +108,7 @@ def check_groups_take_options_a_new_time_out_and_coalescing():
 
 def check_bugs_raise_cudas_exceptions():
     timed, untimed = torch.cuda.Event(enable_timing=True), torch.cuda.Event()
+    forked_loader = DataLoader([0], num_workers=1, collate_fn=lambda _: ones + 1, multiprocessing_context="fork")
     for bug, kind, words in (
         (lambda: torch.ones(1, device=2), torch.AcceleratorError, "invalid device ordinal"),
         (lambda: torch.embedding(ones[None], ones.long()), torch.AcceleratorError, "device-side assert"),
@@ -120,7 +121,7 @@ def check_bugs_raise_cudas_exceptions():
         (lambda: torch.sparse_coo_tensor(ones.long()[None], ones, (2,)), RuntimeError, "sparse tensors cannot lie"),
         (lambda: untimed.elapsed_time(timed), ValueError, "enable_timing=True"),
         (lambda: timed.elapsed_time(timed), ValueError, "must be recorded"),
-        (lambda: list(DataLoader([0], num_workers=1, collate_fn=lambda _: ones + 1)), RuntimeError, "initialization"),
+        (lambda: list(forked_loader), RuntimeError, "initialization"),
         (lambda: torch.nn.DataParallel(torch.nn.Linear(1, 1).cuda())(ones[:, None]), Refused, "a rank has one GPU"),
     ):
         with raises(kind, match=words):

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from multiprocessing import context, reduction, resource_sharer, spawn
+from multiprocessing import context, reduction, resource_sharer, set_start_method, spawn
 from multiprocessing.process import BaseProcess
 from types import ModuleType, SimpleNamespace
 from typing import Any
@@ -62,7 +62,7 @@ class Child:
 
     @staticmethod
     def forked(process: BaseProcess, variables: Mapping[str, str | None]) -> Child:
-        """Keep a process for the start method `fork`, which passes the state of random generators on."""
+        """Keep a process for the start method `fork`, which passes on itself and the state of random generators."""
         process_copy = copy.copy(process)
         torch_rng_state = torch.get_rng_state()
         numpy_rng_state = np.random.get_state()
@@ -70,6 +70,7 @@ class Child:
         def load() -> BaseProcess:
             torch.set_rng_state(torch_rng_state)
             np.random.set_state(numpy_rng_state)
+            set_start_method("fork", force=True)
             return process_copy
 
         return Child(load, variables, is_forked=True)

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from hardware.launcher.simulated.ranks.engine import RankEngine, in_main_thread
+from hardware.launcher.simulated.timing.default_start import make_unnamed_locks
 from hardware.launcher.simulated.timing.notes import note
 from harness.environment import torch_private
 from harness.environment.dispatch_mode import DispatchMode
@@ -162,7 +163,8 @@ class Loading:
     def _start_workers(self, init: Callable, loop: Any, loader: Any) -> None:
         self._is_starting = in_main_thread()
         try:
-            init(loop, loader)
+            with make_unnamed_locks():
+                init(loop, loader)
         finally:
             self._is_starting = False
 
