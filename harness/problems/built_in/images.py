@@ -121,7 +121,8 @@ class ImageClassification(Layered):
 
     def _gather_normalized(self, images: Images, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
         mean, deviation = self.scale
-        return (images.images[samples].to(mean.dtype) - mean) / deviation, images.classes[samples]
+        pixels = images.images[samples].to(mean.device, mean.dtype)  # the test set stays on the CPU
+        return (pixels - mean) / deviation, images.classes[samples]
 
     @cached_property
     def _files(self) -> list[Path]:

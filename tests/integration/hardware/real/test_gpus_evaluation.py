@@ -63,16 +63,39 @@ def main():
         print("RESULT", json.dumps([summary["train/loss"], last_device, torch.cuda.memory_reserved()]))
 """
 PARTS = {"model": "Net", "dataset": "dataset", "test_dataset": "dataset", "loss": "loss"}
+BUILT_IN_SCRIPT = """
+import sys
+
+import torch
+from composed import setup
+
+from harness.runner.evaluation.snapshots import Evaluator
+from harness.runner.program.evaluation_place import choose_evaluation_device
+
+
+def main():
+    for words in sys.argv[1:]:
+        run = setup(*f"problem={words} algorithm=all_reduce hardware=gpus hardware.num_workers=1".split())
+        device = choose_evaluation_device(run)
+        assert device.type == "cuda", words
+        on_gpu = Evaluator(run.problem, 0, device, show_note=sys.exit).initial_metrics([0])
+        torch.testing.assert_close(on_gpu, Evaluator(run.problem, 0).initial_metrics([0]), rtol=1e-4, atol=0.01)
+"""
+
+
+def run_script(gpu, folder, script, *arguments):
+    (folder / "watched.py").write_text(script)
+    pretending = [ROOT / "tests/support/pretended_gpus.py", "-m", "watched"]
+    start = pretending if gpu == "pretended" else ["-c", "import watched; watched.main()"]
+    paths = f"{ROOT}:{ROOT / 'tests/support'}:{folder}"
+    done = python(*start, *arguments, cwd=folder, PYTHONPATH=paths)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done
 
 
 def train(gpu, folder, *commands):
     """Return what was printed, and each run's last loss, its evaluation's device and the memory that it has left."""
-    (folder / "watched.py").write_text(SCRIPT)
-    pretending = [ROOT / "tests/support/pretended_gpus.py", "-m", "watched"]
-    start = pretending if gpu == "pretended" else ["-c", "import watched; watched.main()"]
-    paths = f"{ROOT}:{ROOT / 'tests/support'}:{folder}"
-    done = python(*start, json.dumps(PARTS), *commands, cwd=folder, PYTHONPATH=paths)
-    assert done.returncode == 0, done.stdout + done.stderr
+    done = run_script(gpu, folder, SCRIPT, json.dumps(PARTS), *commands)
     results = [json.loads(line.removeprefix("RESULT")) for line in done.stdout.splitlines() if "RESULT" in line]
     return done.stdout + done.stderr, results
 
@@ -91,6 +114,16 @@ def test_the_gpu_evaluates_as_the_cpu_does_and_leaves_a_failure_to_it(gpu, tmp_p
     assert [losses[0], losses[3]] == pytest.approx([losses[-1]] * 2, rel=1e-10)
     assert printed.count("evaluated on the CPU from now on") == 1
     assert max(reserved_bytes[:3]) <= 2**27  # the loss's weights and the workspaces of cuBLAS stay
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("gpu", ["pretended", pytest.param("real", marks=pytest.mark.gpu)])
+def test_built_in_networks_are_evaluated_on_the_gpu(gpu, tmp_path):
+    """The tolerance allows for float32, and for a few near ties between the classes of an untrained model."""
+    (tmp_path / "rows.csv").write_text("x,y,label\n" + "".join(f"{row},{row % 7},{row % 2}\n" for row in range(50)))
+    problems = ["digits_mlp", "cnn", "table problem.path=rows.csv problem.label=label"]
+    problems.append("transformer problem.layers=1 problem.context=8 problem.synthetic_characters=9000")
+    run_script(gpu, tmp_path, BUILT_IN_SCRIPT, *problems)
 
 
 @pytest.mark.parametrize(("algorithm", "is_on_workers"), [("ddp", True), ("parameter_server", False)])
