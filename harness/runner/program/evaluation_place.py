@@ -54,7 +54,7 @@ def choose_evaluation_device(setup: Setup) -> torch.device:
     """Return the device on which this process evaluates a checked run's model."""
     problem = setup.problem
     device = torch.device(setup.hardware.device_for_evaluations())
-    if device.type != "cpu" and problem.evaluates_on_device and not problem.is_fake:
+    if device.type != "cpu" and problem.evaluates_on_device:
         return device
     return problem.dry_run_device
 
