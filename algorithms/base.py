@@ -32,6 +32,8 @@ from harness.rules import Component, Count, Positive, shared_settings
 from twinclock_imports.users_modules import is_ours
 
 if TYPE_CHECKING:
+    import torch
+
     from algorithms.parts.mixing.matrices import Mixing
     from algorithms.parts.optimizers.built_in import Optimizer
     from algorithms.parts.optimizers.schedules import Schedule
@@ -248,6 +250,12 @@ class Algorithm(Component, ABC):
 
     def warm_up(self, problem: Problem) -> None:
         """Compile the kernels that `train` will run. This is not timed."""
+
+    def _warm_up_gpu(self, problem: Problem, device: torch.device, compute_dtype: str) -> None:
+        """Let a real GPU load the kernels of the optimizers, the compression and the sharding. This is not timed."""
+        from algorithms.parts.step.warm_up import warm_up_parts  # noqa: PLC0415 - few runs need it
+
+        warm_up_parts(self, problem, device, compute_dtype)
 
     def releases_gil(self, problem: Problem) -> bool:
         """Return whether the inner loop is a native kernel, so that threads can be workers."""

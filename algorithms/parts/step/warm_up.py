@@ -10,14 +10,13 @@ from contextlib import suppress
 from dataclasses import fields
 from functools import partial
 from itertools import accumulate
+from typing import TYPE_CHECKING
 
 import torch
 
-from algorithms.base import Algorithm
 from algorithms.parts.compression.compressor import Compressor
 from algorithms.parts.compression.power_sgd import PowerSGD
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
-from algorithms.parts.step.gradient import clip_flat_
 from algorithms.parts.sums import find_sum_dtype
 from harness.environment.wandb_calls.routing import EARLY, send_calls_to
 from harness.problems.base import Problem
@@ -25,6 +24,9 @@ from harness.state.parameters import Slot
 from harness.state.parts import copy_part
 from harness.state.random_streams import forked_generators
 from twinclock_imports.users_modules import is_ours
+
+if TYPE_CHECKING:
+    from algorithms.base import Algorithm
 
 STEPS = 2  # the first step creates the state of an optimizer or of error feedback, and the second uses it
 LONGEST_SIDE = 8  # of the stand-ins for a large model's parameters
@@ -43,7 +45,10 @@ def list_warm_ups(
     algorithm: Algorithm, layout: Sequence[Slot], compute_dtype: torch.dtype
 ) -> Iterator[Callable[[torch.Tensor], None]]:
     """Yield a function of a flat vector for each part. A user's part is copied, since it may keep state."""
-    yield partial(_average_and_clip, max_norm=getattr(algorithm, "max_grad_norm", None))
+    yield _average
+    clip = getattr(algorithm, "clip_", None)  # that of `GradientAlgorithm`, unless a user has replaced it
+    if clip is not None and is_ours(clip.__module__):
+        yield clip
     for setting in fields(algorithm):
         original = getattr(algorithm, setting.name)
         part = copy_part(original)
@@ -70,10 +75,9 @@ def _lay_out(problem: Problem) -> list[Slot]:
     return [Slot(name, shape, stop - shape.numel(), stop) for (name, shape), stop in named_shapes]
 
 
-def _average_and_clip(gradient: torch.Tensor, max_norm: float | None) -> None:
+def _average(gradient: torch.Tensor) -> None:
     gradient /= 2
     gradient *= 0.5  # gossip and DDP weight their terms by multiplying
-    clip_flat_(gradient, max_norm)
     gradient.zero_()
 
 

@@ -104,8 +104,6 @@ class Program:
         round_limit: the limit that ends a run of rounds, in place of `budget_samples`; None if the samples end it.
         timetable: when each worker is present; None if all always are.
         pools_statistics: whether the model has running statistics, and the workers see different data for them.
-        warm_up_parts: lets a real GPU load the kernels of the algorithm's optimizers, compression and sharding. It
-            takes the algorithm, the problem, the device and `compute_dtype`.
     """
 
     algorithm: Algorithm
@@ -137,7 +135,6 @@ class Program:
     timetable: Attendance | None = field(default=None, kw_only=True, compare=False)
     tests_final_model: bool = False
     pools_statistics: bool = field(default=False, kw_only=True)
-    warm_up_parts: Callable[[Algorithm, Problem, torch.device, str], None] | None = field(default=None, kw_only=True)
 
     def count_samples_left(self, samples: int, rounds: int) -> int:
         """Return what is left of the budget after these samples and rounds; 0 if no further round may begin."""

@@ -44,10 +44,6 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
         round_limit=setup.round_limit,
         timetable=setup.timetable,
     )
-    if setup.hardware.kind == "real" and setup.hardware.has_gpus:
-        from algorithms.parts.step.warm_up import warm_up_parts  # noqa: PLC0415 - few runs need it
-
-        program = replace(program, warm_up_parts=warm_up_parts)
     if setup.timed_as is not None:
         program = replace(program, timed_as=make_program(setup.large()))
     if budget.may_end_early:
