@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import torch
 
 from harness.environment.torch_private import tree_map
-from harness.state.batch_objects import ObjectRow
+from harness.state.batch_objects import ObjectRow, refuse_objects
 
 if TYPE_CHECKING:
     from harness.problems.base import Problem
@@ -106,6 +106,7 @@ def previewing() -> Iterator[None]:
 
 def packed(rows: tuple[torch.Tensor, ...]) -> torch.Tensor:
     """Return the rows as one message on the CPU, uint8, shape (bytes,)."""
+    refuse_objects(rows)
     order = _order_by_itemsize([row.dtype for row in rows])  # the largest dtypes come first, so that all are aligned
     return torch.cat([rows[place].contiguous().view(-1).view(torch.uint8) for place in order]).cpu()
 

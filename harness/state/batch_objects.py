@@ -1,15 +1,16 @@
 """Parts of a batch that are objects, such as a `PackedSequence`, a dataclass or the `Batch` of PyTorch Geometric.
 
 Such an object reaches the model as the user's `collate_fn` has made it. Nothing is known about where its samples lie,
-so it is never cut: each worker and each micro-batch collates its own samples.
+so it is never cut: each worker and each micro-batch collates its own samples. The same holds for a batch that is
+nested in an unusual way, and so ends with a `Nesting`.
 """
 
 import copy
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, is_dataclass
 from numbers import Number
 from types import FunctionType, MethodType, ModuleType
-from typing import Any
+from typing import Any, Self, override
 
 import numpy as np
 import torch
@@ -17,7 +18,7 @@ from torch import nn
 from torch.nn.utils.rnn import PackedSequence
 from torch.utils.data import Dataset
 
-from harness.environment.torch_private import tree_leaves
+from harness.environment.torch_private import TreeSpec, tree_leaves
 from harness.errors import Unfit
 
 _PLAIN = (str, bytes, Number, np.ndarray, type(None))
@@ -59,6 +60,32 @@ class ObjectRow:
         return ObjectRow(map_tensors(torch.clone, self.value))
 
 
+@dataclass(frozen=True)
+class Nesting(ObjectRow):
+    """The last row of a batch that is not nested as its dataset's first batch is. It says how to nest the other rows.
+
+    A batch may have a tensor for each sample, an optional key, or keys in another order. The position of a row then
+    says nothing about its meaning. Other batches need no such row, so they can be sent and cut as plain tensors.
+    """
+
+    value: TreeSpec
+    nbytes = 0
+    is_cpu = True
+
+    @override
+    def to(self, device: torch.device) -> Self:
+        return self
+
+    @override
+    def clone(self) -> Self:
+        return self
+
+
+def has_own_nesting(rows: Sequence[Any] | None) -> bool:
+    """Return whether the rows of a batch end with a `Nesting`."""
+    return isinstance(rows, tuple | list) and len(rows) > 0 and type(rows[-1]) is Nesting
+
+
 def is_batch_object(value: Any) -> bool:
     """Return whether a value is an object that holds data, rather than a tensor or a plain container of tensors."""
     if isinstance(value, (torch.Tensor, *_PLAIN)) or type(value) in (tuple, list, dict):
@@ -83,8 +110,11 @@ def unwrap_row(row: Any) -> Any:
     return row.value if type(row) is ObjectRow else row
 
 
-def refuse_objects(rows: Iterable[Any]) -> None:
-    """Refuse rows with an object, for code that must know their shapes in advance or cut them into samples."""
+def refuse_objects(rows: Sequence[Any]) -> None:
+    """Refuse an object or a `Nesting` among rows, for code that must know their shapes in advance or cut them."""
+    if has_own_nesting(rows):
+        fix = "let problem.collate_fn return the same tensors in the same order for every batch"
+        raise Unfit(f"batches differ in their keys or their number of tensors, which must be known in advance: {fix}")
     for row in rows:
         if isinstance(row, ObjectRow):
             cause = f"a batch has an object of the class {type(row.value).__name__}"

@@ -8,6 +8,7 @@ import torch
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
+from harness.state.batch_objects import refuse_objects
 from harness.state.random_streams import RandomStream
 
 _AUGMENTATION = 5_551_212  # a salt that separates these random streams from others with the same seed
@@ -30,4 +31,6 @@ class BatchReader:
     def __call__(self, batch: Samples) -> Sequence[torch.Tensor]:
         """Return the inputs and targets on the worker's device. Call this once for each batch."""
         with self._problem.traits.drawing_from(self._stream) if self._stream else nullcontext():
-            return [rows.to(self._device) for rows in self._problem.rows_of(batch)]
+            rows = self._problem.rows_of(batch)
+        refuse_objects(rows)  # the checks before the run have seen only some batches
+        return [row.to(self._device) for row in rows]

@@ -33,6 +33,7 @@ from harness.inspection.losses.reductions import Reduction, Reductions
 from harness.inspection.losses.sites import Site
 from harness.problems.base import Problem
 from harness.problems.batch import Samples, previewing
+from harness.state.batch_objects import has_own_nesting
 from harness.state.buffers import kept_buffers
 from harness.state.loss_state import keep_rank_loss
 from harness.state.random_streams import forked_generators
@@ -91,7 +92,7 @@ class Weighing:
 
         # Count. Without rules that takes an extra forward pass, which must leave generators and buffers unchanged.
         with ExitStack() as unchanged:
-            if not self.terms.has_rules:
+            if not all(map(self._can_use_rules, all_rows)):
                 unchanged.enter_context(forked_generators())
                 unchanged.enter_context(previewing())
                 unchanged.enter_context(keep_rank_loss())
@@ -108,12 +109,15 @@ class Weighing:
 
     def counts(self, rows: Sequence[torch.Tensor], loss: Callable[[], Any]) -> Counts:
         """Return the denominators of a micro-batch's loss terms, from its rows or from an extra forward pass."""
-        if self.terms.has_rules:
+        if self._can_use_rules(rows):
             sums = {site: term.rule.of_samples(rows).sum() for site, term in self.terms.counted.items() if term.rule}
             return {site: count if count.is_cuda else float(count) for site, count in sums.items()}
         with torch.no_grad(), Reductions(self.terms.in_model, leaves_on_gpu=True).watching() as watcher:
             loss()
         return self._read_counts(watcher.found)
+
+    def _can_use_rules(self, rows: Sequence[torch.Tensor]) -> bool:
+        return self.terms.has_rules and not has_own_nesting(rows)  # a rule finds the labels by their position
 
     def add_up(self, counts: Sequence[Counts], device: torch.device) -> None:
         """Sum the counts of all micro-batches of all ranks."""

@@ -33,6 +33,7 @@ from harness.inspection.losses.reductions import Reduction
 from harness.inspection.losses.samples import InspectedSamples
 from harness.inspection.losses.sites import Site
 from harness.inspection.losses.terms import LossTerms, Term
+from harness.state.batch_objects import has_own_nesting
 
 _BATCHES = 8  # the most batches that are tried to get a gradient
 _ROUNDS = 5  # the most rounds to tell rules apart
@@ -259,6 +260,8 @@ class _DryRun:
                 all_passes.append(self._passes.forward(batch, passes[0].watcher.in_model))
                 self._passes.gradient(all_passes[-1].loss)  # the backward pass frees the activations
             observed = [(forward_pass.rows or (), _get_count(forward_pass, site)) for forward_pass in all_passes]
+            if not self._inspected.are_nested_alike or any(has_own_nesting(rows) for rows, _ in observed):
+                return []  # a rule finds the labels by their position among the rows
             if not (rules := fitting(rules, observed)):
                 break
             counts = torch.stack([self._inspected.of_each(rule.of_samples) for rule in rules])  # (rules, samples)

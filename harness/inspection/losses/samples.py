@@ -8,6 +8,7 @@ from torch import Tensor
 
 from harness.inspection.losses.counts import TASKS, Rows
 from harness.inspection.losses.dry_runs import Inspected
+from harness.state.batch_objects import has_own_nesting
 from harness.state.random_streams import GeneratorStates
 
 INSPECTED_BYTES = 2**25  # the most bytes of rows to read
@@ -42,6 +43,11 @@ class InspectedSamples:
         self.indices: list[int] = order[: num_read or None].tolist()  # all of them, if the problem has no rows
         is_fixed = bool(self._read) and problem.training_stream is None and not generators.have_advanced()
         self.are_all = is_fixed and len(set(self.indices)) == problem.num_samples
+
+    @property
+    def are_nested_alike(self) -> bool:
+        """Whether a position among the rows has the same meaning in all batches that were read."""
+        return not any(has_own_nesting(rows) for _, rows in self._read)
 
     def of_each(self, count: Callable[[Rows], Tensor]) -> Tensor:
         """Return a count for each sample, given a function that returns the counts for the rows of a batch."""

@@ -7,8 +7,8 @@
     an object with the attribute y, such as a graph      loss(model(graph), graph.y)
 
 The parts may be tensors, NumPy arrays, numbers or lists of numbers. A `collate_fn` may also return objects that hold
-tensors (harness/state/batch_objects.py). Floating-point data get `problem.dtype`, and integers of 16 or 32 bits
-become int64, except inside of objects.
+tensors (harness/state/batch_objects.py), and may nest each batch in another way. Floating-point data get
+`problem.dtype`, and integers of 16 or 32 bits become int64, except inside of objects.
 
 Checks read two different samples, since a `collate_fn` may need pairs, and h5py refuses a repeated index.
 """
@@ -24,19 +24,29 @@ import numpy as np
 import torch
 from torch.utils.data import IterableDataset, TensorDataset, default_collate
 
-from harness.environment.torch_private import _disable_current_modes, tree_leaves, tree_map
+from harness.environment.torch_private import (
+    TreeSpec,
+    _disable_current_modes,
+    tree_flatten,
+    tree_leaves,
+    tree_map,
+    tree_unflatten,
+)
 from harness.errors import TwinclockError, UserError, require
 from harness.inspection.own_generators import generators_in_use, reseed_
 from harness.problems.named.targets import reported
 from harness.problems.streams.samples import copied
 from harness.problems.streams.stream import SHARE_INDICES, Stream
 from harness.problems.users.custom.sample_users import UserPart
-from harness.state.batch_objects import is_batch_object, wrap_object
+from harness.state.batch_objects import Nesting, ObjectRow, is_batch_object, wrap_object
 from harness.state.random_streams import GeneratorStates, forked_generators
 
 _TARGETS = ("label", "labels", "target", "targets", "y")  # usual keys of the target
+_ABSENT = ObjectRow(None)  # the leaf for an optional part that a batch lacks
 _LISTED = 8  # the most samples that an error message lists
 _PROBED = 32  # the number of samples that are read to see whether the dataset has its own random generator
+
+type _Flat = tuple[list[Any], TreeSpec]  # the leaves of a batch, and their nesting
 
 
 @dataclass(frozen=True)
@@ -81,8 +91,8 @@ class Batches:
         """Return the model's positional and keyword arguments, and the target. Leaves are tensors or `ObjectRow`s."""
         reseed_(self._generators)
         if not self.columns:
-            return self._read(indices)
-        *arguments, target = self.read_leaves(indices)
+            return tree_unflatten(*self._read(indices))
+        *arguments, target = self.read_columns(indices)
         return tuple(arguments), {}, target
 
     def read_from(
@@ -92,10 +102,15 @@ class Batches:
         reseed_(self._generators)
         return self.collate(read_samples(indices), indices)
 
-    def read_leaves(self, indices: list[int]) -> list[torch.Tensor]:
-        """Return the tensors of `read` as a flat list."""
-        if not self.columns:
-            return tree_leaves(self.read(indices))
+    def read_leaves(self, indices: list[int], usual: TreeSpec) -> list[Any]:
+        """Return the leaves of `read` as a flat list, and then their `Nesting` unless it is the usual one."""
+        reseed_(self._generators)
+        leaves, nesting = self._read(indices)
+        is_usual = nesting == usual and not any(leaf is _ABSENT for leaf in leaves)
+        return leaves if is_usual else [*leaves, Nesting(nesting)]
+
+    def read_columns(self, indices: list[int]) -> list[torch.Tensor]:
+        """Return the rows of the `columns`."""
         rows = torch.from_numpy(np.array(indices, np.int64))
         return [self._convert_leaf(column.index_select(0, rows)) for column in self.columns]
 
@@ -127,13 +142,16 @@ class Batches:
 
     def collate(self, samples: list[Any], indices: list[int]) -> tuple[tuple, dict[str, Any], Any]:
         """Collate samples that were already read, as `read` does. An error names the sample that does not fit."""
+        return tree_unflatten(*self._collate_flat(samples, indices))
+
+    def _collate_flat(self, samples: list[Any], indices: list[int]) -> _Flat:
         try:
             return self._collate_and_split(samples)
         except UserError as error:
             raise self._blame_samples(indices) or error from error.__cause__
 
-    def _read(self, indices: list[int]) -> tuple[tuple, dict[str, Any], Any]:
-        return self.collate(self.read_samples(indices), indices)
+    def _read(self, indices: list[int]) -> _Flat:
+        return self._collate_flat(self.read_samples(indices), indices)
 
     def read_samples(self, indices: list[int]) -> list[Any]:
         """Return samples as the dataset gives them. An error names the one that cannot be read."""
@@ -197,7 +215,7 @@ class Batches:
             return error
         return None
 
-    def _collate_and_split(self, samples: list[Any]) -> tuple[tuple, dict[str, Any], Any]:
+    def _collate_and_split(self, samples: list[Any]) -> _Flat:
         setting = "test_collate_fn" if self.field.endswith("test_dataset") else "collate_fn"
         fix = f"correct the data, or name a problem.{setting} that makes tensors of a list of such samples"
         with reported("the values do not form a batch", fix):
@@ -206,9 +224,10 @@ class Batches:
                 inputs, target = self._split(self.collate_fn(_copy_samples(samples) if is_kept else samples))
             else:
                 inputs, target = default_collate([_convert_to_arrays(self._split(sample)) for sample in samples])
-        inputs, target = tree_map(self._convert_leaf, (inputs, target), is_leaf=is_batch_object)
         by_name = len(inputs) > 1 and all(isinstance(key, str) for key in inputs)
-        return ((), inputs, target) if by_name else (tuple(inputs.values()), {}, target)
+        batch = ((), inputs, target) if by_name else (tuple(inputs.values()), {}, target)
+        leaves, nesting = tree_flatten(batch, is_leaf=is_batch_object)
+        return list(map(self._convert_leaf, leaves)), nesting
 
     def _split(self, sample: Any) -> tuple[dict, Any]:
         """Return the inputs, by key or position, and the target of a sample or a batch; () if it needs no target."""
@@ -258,6 +277,8 @@ class Batches:
         if isinstance(value, np.ndarray):
             value = torch.from_numpy(value.copy())
         if not isinstance(value, torch.Tensor):
+            if value is None:
+                return _ABSENT
             if is_batch_object(value):
                 return wrap_object(value, self.dtype)
             fix = "convert it to a tensor, or choose other parts with problem.inputs and problem.target"

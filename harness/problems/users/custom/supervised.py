@@ -1,5 +1,6 @@
 """A problem that needs no subclass: a YAML file names a model, a dataset and a loss."""
 
+import ast
 import copy
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -40,7 +41,7 @@ from harness.problems.users.custom.modules import build_on_cpu, build_on_meta
 from harness.problems.users.custom.own_loss import OWN, Choices, call_with_targets, own_loss
 from harness.problems.users.custom.sample_users import UserPart, check_last_part, find_user_part, list_users
 from harness.rules import Count, Natural, optional
-from harness.state.batch_objects import find_tensors, refuse_objects, unwrap_row
+from harness.state.batch_objects import find_tensors, has_own_nesting, refuse_objects, unwrap_row
 from harness.state.building import unwatched
 from harness.state.loss_state import RankLoss
 from harness.state.random_streams import forked_generators
@@ -61,7 +62,8 @@ class Supervised(Layered):
     """`loss(model(inputs), target)`, or the model's own loss. Samples are read whenever a batch needs them.
 
     conf/problem/custom.yaml describes the settings. A batch's *rows* are its tensors as a flat list: the inputs, then
-    the targets. `_nest_rows` restores the nesting that the model and the loss expect.
+    the targets. `_nest_rows` restores the nesting that the model and the loss expect. A batch that is nested in
+    another way than the first one has a further row, its `Nesting`.
     """
 
     dtypes: ClassVar[tuple[str, ...]] = ("bfloat16", "float32", "float64")
@@ -151,7 +153,9 @@ class Supervised(Layered):
 
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
         """Return the tensors of a batch, on the device of the indices: the inputs, then the targets."""
-        rows = self._batches().read_leaves(samples.tolist())
+        batches = self._batches()
+        indices = samples.tolist()
+        rows = batches.read_columns(indices) if batches.columns else batches.read_leaves(indices, self._usual_nesting)
         return tuple([row if samples.is_cpu and row.is_cpu else row.to(samples.device) for row in rows])
 
     @property
@@ -266,14 +270,14 @@ class Supervised(Layered):
     def layout(self, samples: torch.Tensor) -> Layout:
         refuse_objects(self._first_row)
         if not self._has_one_shape:
-            fix = "pad all samples to one size, batch dimension first"
+            fix = "pad all samples to one size, batch dimension first, and give all batches the same parts"
             raise Unfit(f"batches of problem.dataset differ in shape: {fix}")
         return super().layout(samples)
 
     @cached_property
     @override
     def labels(self) -> torch.Tensor | None:
-        if self._first_row[-1].shape != (2,):  # the targets of two samples are not one label each
+        if _pick_labels(self._first_row).shape != (2,):  # the targets of two samples are not one label each
             return None
         listed: Any = getattr(self._batches().dataset, "targets", ())  # torchvision's datasets have this attribute
         if len(listed) == self.num_samples and not isinstance(listed[0], str):
@@ -281,8 +285,13 @@ class Supervised(Layered):
         # Batches have an even size, since a `collate_fn` may need pairs. An odd set repeats its first sample.
         in_pairs = torch.arange(self.num_samples + self.num_samples % 2) % self.num_samples
         batch_size = min(_PROBED, max(2, self.num_samples // 2 * 2))
+        labels = []
         with forked_generators(self.seed):
-            return torch.cat([self.gather(part)[-1] for part in in_pairs.split(batch_size)])[: self.num_samples]
+            for part in in_pairs.split(batch_size):
+                labels.append(_pick_labels(self.gather(part)))
+                if labels[-1].shape != part.shape:  # each sample may have a tensor of its own, as in detection
+                    return None
+        return torch.cat(labels)[: self.num_samples]
 
     @cached_property
     @override
@@ -335,7 +344,9 @@ class Supervised(Layered):
 
     def _nest_rows(self, rows: Sequence[Any]) -> Any:
         """Return the model's positional arguments, its keyword arguments and the targets, given a batch's rows."""
-        return tree_unflatten(list(map(unwrap_row, rows)), self._structure)
+        if has_own_nesting(rows):
+            return tree_unflatten(list(map(unwrap_row, rows[:-1])), rows[-1].value)
+        return tree_unflatten(list(map(unwrap_row, rows)), self._usual_nesting)
 
     @keep_needed_autograd
     def _compute_batch(
@@ -404,16 +415,30 @@ class Supervised(Layered):
 
     @cached_property
     def _made(self) -> _PerProcess:
-        """This process's objects: `Batches` by dataset name, `Losses` by device, "metrics", "structure" and so on."""
+        """This process's objects: `Batches` by dataset name, `Losses` by device, "metrics", "nesting" and so on."""
         return _PerProcess()
 
     @property
-    def _structure(self) -> TreeSpec:
-        """The nesting of a batch's tensors."""
-        if "structure" not in self._made:
-            with forked_generators(self.seed), _disable_current_modes() if self.is_fake else nullcontext():
-                self._made["structure"] = tree_structure(self._batches().read([0, 1 % self._num_at_hand]))
-        return self._made["structure"]
+    def _usual_nesting(self) -> TreeSpec:
+        """The nesting of the first batch, which all rows without a `Nesting` have."""
+        if "nesting" not in self._made:
+            try:
+                self._made["nesting"] = tree_structure(ast.literal_eval(self._describe_first_nesting()))
+            except ValueError, SyntaxError:  # it has a class, such as a named tuple, which each process imports itself
+                self._made["nesting"] = self._read_first_nesting()
+        return self._made["nesting"]
+
+    @cached_on_problem
+    def _describe_first_nesting(self) -> str:
+        """Return the first batch as text, with 0 for each tensor. Another process may get its keys in another order."""
+        nesting = self._read_first_nesting()
+        with suppress(Exception):  # the user's own containers may refuse numbers
+            return repr(tree_unflatten([0] * nesting.num_leaves, nesting))
+        return ""
+
+    def _read_first_nesting(self) -> TreeSpec:
+        with forked_generators(self.seed), _disable_current_modes() if self.is_fake else nullcontext():
+            return tree_structure(self._batches().read([0, 1 % self._num_at_hand]))
 
     @cached_property
     def _first_row(self) -> tuple[torch.Tensor, ...]:
@@ -436,6 +461,11 @@ class Supervised(Layered):
                 if [row.shape for row in self.gather(samples)] != shapes:
                     return False
         return True
+
+
+def _pick_labels(rows: Sequence[Any]) -> Any:
+    """Return the last part of a batch's targets."""
+    return rows[-2 if has_own_nesting(rows) else -1]
 
 
 def _unwrap_logits(outputs: Any) -> Any:
