@@ -23,8 +23,7 @@ NEEDS = {  # feature -> module -> names in it; "old|new" is a name that differs 
         "torch.nn.modules.batchnorm": "_BatchNorm",
         "torch.nn.modules.module": "_has_any_global_hook Module._compiled_call_impl",
         "torch.utils._python_dispatch": "TorchDispatchMode _disable_current_modes",
-        "torch.utils._pytree": "TreeSpec tree_flatten tree_leaves tree_map tree_map_only tree_structure "
-        "tree_unflatten",
+        "torch.utils._pytree": "TreeSpec tree_flatten tree_leaves tree_map tree_map_only tree_structure tree_unflatten",
     },
     "wandb in a GPU's backward pass": {"torch": "_C._is_key_in_tls _C._get_obj_in_tls"},
     "shared frozen parameters": {"torch": "_lazy_clone UntypedStorage._cdata", "torch._C": "_storage_Use_Count"},

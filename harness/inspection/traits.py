@@ -43,7 +43,8 @@ class Traits:
         densified: the embeddings with `sparse=True` whose gradient is dense, as when an output layer is tied to them.
         differentiates: whether the forward pass or the loss computes derivatives.
         revisited: the parameters that get several gradients in a pass, as shared ones do in reentrant checkpoints.
-        fails_on_one: whether the model, the loss or `collate_fn` fails on one sample, as it may after `.squeeze()`.
+        fails_on_one: whether the model or the loss fails on one sample, as it may after `.squeeze()`. A problem with a
+            `collate_fn` is not tried here (harness/problems/single_samples.py).
         has_statistics: whether the model has running statistics, as BatchNorm does.
     """
 

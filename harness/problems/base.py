@@ -59,6 +59,7 @@ from harness.problems.hints import Hints, Suggestion
 from harness.problems.on_meta import ModelFacts
 from harness.problems.recipe import Recipe
 from harness.problems.shared_layers import examine_copies
+from harness.problems.single_samples import can_collate_one
 from harness.rules import Component, Count, Positive, advisory, optional
 from harness.state.building import building_unwatched, seeded_and_watched
 from harness.state.loss_state import RankLoss
@@ -302,6 +303,15 @@ class Problem(Component, ABC):
         return self.runs_user_code
 
     @property
+    def _has_collate_fn(self) -> bool:
+        """Whether a user's function makes the batches, to which checks must pass at least two samples."""
+        return False
+
+    def _can_read_one(self) -> bool:
+        """Return whether a batch of one sample can be read, which only a `collate_fn` may prevent."""
+        return not self._has_collate_fn or can_collate_one(self)
+
+    @property
     def _inert_settings(self) -> tuple[str, ...]:
         """The names of the settings for reading files (`reading_option`) that have no effect in this problem."""
         return ()
@@ -324,6 +334,7 @@ class Problem(Component, ABC):
         with dry_run_model(self) as model:
             traits = find_traits(model, lambda: self.loss(model, on_dry_run_device(samples)))
             may_fail = self.runs_user_code and traits.batch_norm is None and not self.is_large  # on a single sample
+            may_fail = may_fail and not self._has_collate_fn  # see single_samples.py
             fails_on_one = may_fail and not can_take_batch(self, model, samples[:1])
         if fails_on_one:  # try a new model, since the first may only have kept a hidden state of the larger batch
             with dry_run_model(self) as model:

@@ -28,6 +28,7 @@ from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.batch import Batch, Samples
 from harness.problems.layered import Layered
+from harness.problems.single_samples import count_least_samples
 
 
 class BlockGroup(NamedTuple):
@@ -137,7 +138,7 @@ class WholeModel(LocalModel):
 
         def run_passes(batch: Samples) -> None:
             if as_pipeline:
-                passes = min(most_passes, len(batch) // problem.traits.min_batch_size)
+                passes = min(most_passes, len(batch) // count_least_samples(problem))
             else:
                 passes = self.algorithm.micro_batches_of(problem, batch)
             if reads_at_once and passes > 1:

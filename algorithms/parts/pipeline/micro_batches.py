@@ -31,6 +31,7 @@ from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.batch import Samples, move_to_device
 from harness.problems.layered import Layered
+from harness.problems.single_samples import count_least_samples
 from harness.problems.tokens.chunked_head import postpone_gradients_
 from harness.problems.tokens.losses import IGNORED
 from harness.problems.tokens.next_token import NextToken
@@ -222,7 +223,7 @@ def _ignore_padding(targets: torch.Tensor, count: int) -> torch.Tensor:
 
 def micro_batch_sizes(problem: Problem, samples: int, most: int) -> list[int]:
     """Return the sizes of up to `most` micro-batches; empty for a single sample, if BatchNorm would refuse it."""
-    number = min(most, samples // problem.traits.min_batch_size)
+    number = min(most, samples // count_least_samples(problem))
     return compute_sizes(samples, number) if number else []
 
 

@@ -17,6 +17,7 @@ from algorithms.parts.step.weighing import Weighing
 from harness.core.declarations.repeats import equal_passes
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
+from harness.problems.single_samples import count_least_samples
 from harness.rules import Count, Positive, annotated_in, optional, shared_settings
 
 Block = Callable[[], AbstractContextManager[Any]]  # returns a new context manager for each `with` block
@@ -91,7 +92,7 @@ class GradientAlgorithm(Algorithm, ABC):
 
     def micro_batches_of(self, problem: Problem, batch: Samples) -> int:
         """Return the number of micro-batches in a batch; 0 for a final single sample that BatchNorm would refuse."""
-        return min(self.accumulate, len(batch) // problem.traits.min_batch_size)
+        return min(self.accumulate, len(batch) // count_least_samples(problem))
 
 
 def backward(

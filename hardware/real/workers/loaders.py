@@ -316,7 +316,7 @@ def _serve_requests(
         if stream is not None:
             stream.begin_anew()
         # a first read makes datasets open their files now
-        problem.read(torch.zeros(1, dtype=torch.int32), RandomStream(0))
+        problem.read(problem._pick_first(2), RandomStream(0))
         program.prepare_stream()
     while True:
         answers.send_bytes(b"")  # reports that the last request is answered, or at first that the loader is ready

@@ -257,7 +257,8 @@ class Program:
         self.algorithm.releases_gil(self.problem)  # called for its side effect: it builds the native kernel, if any
         problem = self.problem
         is_split = self.algorithm.splits_model
-        batch = problem._pick_first(max(samples, problem.traits.min_batch_size)).to(device)
+        least = 2 if problem._has_collate_fn else problem.traits.min_batch_size
+        batch = problem._pick_first(max(samples, least)).to(device)
         # The warm-up must not advance the random generators, and its calls of wandb must not reach the run.
         with forked_generators(), send_calls_to(EARLY), ignore_users_errors(problem):
             if is_split and problem.is_large:

@@ -38,6 +38,7 @@ class Inspected(Protocol):
     traits: Traits
     samples_to_inspect: Callable[[], Tensor]
     gather: Callable[[Tensor], tuple[Tensor, ...]]
+    _can_read_one: Callable[[], bool]
     as_batch: Callable[[tuple[Tensor, ...], int], Sized]
     loss: Callable[[nn.Module, Any], Tensor]
 

@@ -184,6 +184,8 @@ class _DryRun:
 
     def _needs_pairs(self) -> bool:
         """Return whether a batch of one sample fails, or has no usable gradient."""
+        if not self._problem._can_read_one():
+            return True
         try:
             gradient = self._passes.gradient(self._passes.forward(self._passes.batch(self._samples[1:2])).loss)
         except Exception:  # the user's code may raise anything, as an `assert` or TorchScript does

@@ -13,9 +13,11 @@ from harness.inspection.own_generators import generators_in_use
 from harness.inspection.traits import Traits
 from harness.problems.base import Problem
 from harness.problems.dry_runs import dry_run_model, first_samples
+from harness.problems.single_samples import count_least_samples
 from harness.runner.checks.loss import check_loss
 from harness.runner.checks.sparse_tables import check_sparse_adam, check_sparse_tables
 from harness.runner.setup import Setup
+from harness.runner.single_samples import try_single_sample_if_needed
 from harness.signatures import read_signature
 from twinclock_imports.users_modules import is_ours
 
@@ -33,11 +35,14 @@ def check_model(setup: Setup) -> list[str]:
     notes += [*_check_parameters(traits), *_warn_about_generators(problem)]
     _check_sync_batch_norm(setup)
     notes += check_loss(setup)
-    if traits.min_batch_size > 1:  # the model cannot train on one sample, so each forward pass of a step needs more
+    try_single_sample_if_needed(setup)
+    if (
+        count_least_samples(problem) > 1
+    ):  # each forward pass of a step needs more than one sample
         batch_size = algorithm.count_batch_samples(problem)
-        least = traits.min_batch_size * algorithm.accumulate
+        least = count_least_samples(problem) * algorithm.accumulate
         reason = f"the BatchNorm layer {traits.batch_norm} needs 2 samples in a forward pass"
-        if traits.fails_on_one:
+        if traits.batch_norm is None:
             least *= algorithm.known_settings.micro_batches
             reason = "the model, loss or collate_fn fails on one sample, as .squeeze() may"
         require(batch_size >= least, "algorithm.batch_size", f"must be at least {least}, as {reason}", batch_size)

@@ -93,7 +93,8 @@ def _find_least_batch(setup: Setup) -> int:
     algorithm = setup.algorithm
     if not isinstance(algorithm, GradientAlgorithm):
         return algorithm.least_batch
-    return max(algorithm.least_batch, setup.problem.traits.min_batch_size * algorithm.accumulate)
+    least = 2 if setup.problem._has_collate_fn else setup.problem.traits.min_batch_size  # it may need two samples
+    return max(algorithm.least_batch, least * algorithm.accumulate)
 
 
 def limit_global_batch_(

@@ -11,6 +11,7 @@ from harness.runner.program.replay import read_replay
 from harness.runner.program.sparse_tables import find_sparse_tables
 from harness.runner.program.stream_division import count_shares, divide_stream, is_divided
 from harness.runner.setup import Setup
+from harness.runner.single_samples import try_single_sample_if_needed
 from harness.sampling.local_policies import LocalData, Sharded
 
 
@@ -22,6 +23,7 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
     """
     if setup.problem.is_fake:
         return make_predicted_program(setup)
+    try_single_sample_if_needed(setup)  # a baseline or a trial may have other batches than the checked run
     settings = setup.settings
     budget = settings.budget
     target = settings.target

@@ -13,6 +13,7 @@ tensors (harness/state/batch_objects.py), and may nest each batch in another way
 Checks read two different samples, since a `collate_fn` may need pairs, and h5py refuses a repeated index.
 """
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -174,6 +175,16 @@ class Batches:
             with reported(f"{_describe_samples(failed)} of {self.field} cannot be read", fix):
                 raise
 
+    def measure_sample(self, index: int) -> int:
+        """Return the size of a sample as the dataset gives it: its numbers and its characters."""
+        size = 0
+        for leaf in tree_leaves(self.read_samples([index])):
+            if isinstance(leaf, torch.Tensor | np.ndarray):
+                size += math.prod(leaf.shape)
+            else:
+                size += len(leaf) if isinstance(leaf, str | bytes) else 1
+        return size
+
     def _read_together(self, indices: list[int]) -> Any:
         """Call `__getitems__` with each index once. A batch that spans two epochs can repeat one, which h5py refuses.
 
@@ -197,10 +208,9 @@ class Batches:
 
     def _blame_samples(self, indices: list[int]) -> UserError | None:
         """Narrow a failing batch down to one sample, two samples or all of them, and return that part's error."""
-        singles = [[index] for index in indices]
+        singles = [] if self.collate_fn else [[index] for index in indices]  # a `collate_fn` may need two samples
         pairs = [[indices[0], index] for index in indices[1:]]
-        # If every sample fails alone, `collate_fn` may need several, so no single one is blamed.
-        if len(indices) > 1 and all(map(self._try_collating, singles)):
+        if len(indices) > 1 and all(map(self._try_collating, singles)):  # if every sample fails, none is to blame
             singles = []
         for part in (*singles, *pairs, indices):
             if error := self._try_collating(part):

@@ -72,7 +72,9 @@ def tokens_in(batch: tuple) -> int:
     return 0
 
 
-def samples_with(tokens: float, batches: Batches, has_one_shape: Callable[[], bool]) -> int | None:
+def samples_with(
+    tokens: float, batches: Batches, has_one_shape: Callable[[], bool], can_collate_one: Callable[[], bool]
+) -> int | None:
     """Return the number of samples that hold `tokens` tokens. A stream of varying lengths is read that far.
 
     Returns:
@@ -85,9 +87,8 @@ def samples_with(tokens: float, batches: Batches, has_one_shape: Callable[[], bo
         return math.ceil(tokens / (pair_tokens // 2))
     if not isinstance(batches.dataset, Stream):
         return None
-    size = 2  # count pairs of samples, with their padding, only if `collate_fn` cannot handle a single one
-    with suppress(UserError):
-        size = 1 if tokens_in(batches.read([0])) else 2
+    # Count pairs of samples, with their padding, only if `collate_fn` cannot handle a single one.
+    size = 1 if can_collate_one() and tokens_in(batches.read([0])) else 2
     samples = chain.from_iterable(batches.dataset.batches(_AT_ONCE))
     position = 0
     while tokens > 0:

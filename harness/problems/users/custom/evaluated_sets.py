@@ -19,6 +19,7 @@ from harness.problems.evaluation.tested_samples import (
     count_tested_samples,
     note_untested_samples,
 )
+from harness.problems.single_samples import count_least_samples
 from harness.problems.streams.fair_sample import FairSample, InOrder
 from harness.problems.streams.stream import Stream
 from harness.problems.users.custom.evaluation import measure
@@ -53,9 +54,12 @@ def evaluate_set(problem: Supervised, model: nn.Module, name: str, metrics: Mapp
         args, kwargs, targets = tree_map(lambda row: unwrap_row(row.to(device)), batch)
         return problem._compute_batch(model, args, kwargs, targets)
 
-    batch_size = max(_choose_batch_size(problem), 2 if problem.traits.fails_on_one else 1)
+    least = count_least_samples(problem)
+    batch_size = max(_choose_batch_size(problem), least if problem.traits.batch_norm is None else 1)
+    if batch_size > 1 and (problem.collate_fn or problem.test_collate_fn):  # such a function may need two samples
+        least = 2
     parts = list(samples.split(batch_size))
-    if len(parts[-1]) < problem.traits.min_batch_size:  # join a last batch that is too small to the one before it
+    if len(parts[-1]) < least:  # join a last batch that is too small to the one before it
         parts[-2:] = [torch.cat(parts[-2:])]
     # A *mixed* loss has both a mean and a sum over samples, and is averaged over batches. A resumed run that has pooled
     # all samples as if they were one batch goes on doing so, which is how any other loss is treated.

@@ -115,12 +115,17 @@ class Supervised(Layered):
     @override
     def samples_with(self, tokens: float) -> int | None:
         with forked_generators(self.seed):
-            return samples_with(tokens, self._batches(), lambda: self._has_one_shape)
+            return samples_with(tokens, self._batches(), lambda: self._has_one_shape, self._can_read_one)
 
     @property
     @override
     def runs_user_code(self) -> bool:
         return True
+
+    @property
+    @override
+    def _has_collate_fn(self) -> bool:
+        return bool(self.collate_fn)
 
     @property
     @override
@@ -452,10 +457,8 @@ class Supervised(Layered):
         probed = subset(self._num_at_hand, _PROBED, self.seed)
         with forked_generators(self.seed):
             batches = [self._pick_first(4)]  # a second size tells the batch dimension from others
-            with suppress(UserError):  # a collate_fn may need pairs, but in a pair its padding hides a short sample
-                single = [(row.dim(), row.shape[:1]) for row in self.gather(probed[:1])]
-                if single == [(row.dim(), (1,)) for row in self._first_row]:  # a batch of one keeps its dimensions
-                    batches += probed.split(1)
+            if self.collate_fn:  # padding hides a short sample beside a longer one, so pair those of similar sizes
+                probed = torch.tensor(sorted(probed.tolist(), key=self._batches().measure_sample))
             for samples in (*batches, *torch.stack([probed, probed.roll(1)], 1)):  # then pairs of probed samples
                 shapes = [(len(samples), *row.shape[1:]) for row in self._first_row]
                 if [row.shape for row in self.gather(samples)] != shapes:
