@@ -21,7 +21,7 @@ NEEDS = {  # feature -> module -> names in it; "old|new" is a name that differs 
         "torch": "_C._current_graph_task_id _C.DisableTorchFunction Tensor._is_view Tensor._version",
         "torch.autograd.forward_ad": "_current_level",
         "torch.nn.modules.batchnorm": "_BatchNorm",
-        "torch.nn.modules.module": "_has_any_global_hook Module._compiled_call_impl",
+        "torch.nn.modules.module": "_has_any_global_hook Module._call_impl Module._compiled_call_impl",
         "torch.utils._python_dispatch": "TorchDispatchMode _disable_current_modes",
         "torch.utils._pytree": "TreeSpec tree_flatten tree_leaves tree_map tree_map_only tree_structure tree_unflatten",
     },

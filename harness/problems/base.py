@@ -72,7 +72,13 @@ if TYPE_CHECKING:
     from harness.problems.streams.stream import Stream
 
 INSPECTED_SAMPLES = 4096  # the most samples whose labels are inspected before a run
-_OF_OLD_RUNS = ("_has_old_shards", "_pools_mixed_loss", "_has_old_test_samples", "_only_warns_about_data")
+_OF_OLD_RUNS = (
+    "_has_old_shards",
+    "_pools_mixed_loss",
+    "_has_old_test_samples",
+    "_only_warns_about_data",
+    "_keeps_wrappers",
+)
 _OF_THE_RUN = ("_large_bytes", "_run_device", "has_test_target", *_OF_OLD_RUNS)
 _FINDINGS = (*_OF_THE_RUN, "model_facts", "traits", "loss_terms", "_dry_runs")  # the attributes that `findings` returns
 
@@ -107,6 +113,7 @@ class Problem(Component, ABC):
     _pools_mixed_loss: ClassVar[bool] = False  # whether to evaluate all samples as one batch (records/mixed_loss.py)
     _has_old_test_samples: ClassVar[bool] = False  # see records/curve_samples.py
     _only_warns_about_data: ClassVar[bool] = False  # whether the run began before 0.23, which refuses wrong data
+    _keeps_wrappers: ClassVar[bool] = False  # see records/model_names.py
     _reads_whole_test_set: ClassVar[bool] = False  # see `_copy_for_summary`
     has_test_target: ClassVar[bool] = False  # whether the run's target is a metric of the test set
     counting = "auto"  # "always" counts labels even if no inspected sample ignores any (docs/reference/models.md)
@@ -147,6 +154,14 @@ class Problem(Component, ABC):
     def with_old_shards(self) -> Self:
         """Return a copy of the problem whose model is sharded as in checkpoints of format 1, which need that layout."""
         return self.with_findings({"_has_old_shards": True})
+
+    def _copy_with_wrappers(self) -> Self:
+        """Return a copy of the problem whose model keeps the wrappers of `torch.compile`."""
+        problem = self
+        if self._model_copies.had_wrappers:  # the results of the dry runs so far have other names
+            settings = {name: value for name, value in self.findings().items() if name in _OF_THE_RUN}
+            problem = replace(self).starting_from(self._weights_file).with_findings(settings)
+        return problem.with_findings({"_keeps_wrappers": True})
 
     def copy_with_test_target(self) -> Self:
         """Return a copy of the problem whose curves use more of its test set (evaluation/tested_samples.py)."""

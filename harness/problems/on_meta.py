@@ -17,6 +17,7 @@ from torch import nn
 from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError, summarize_error
 from harness.state.building import unwatched
+from harness.state.compiled import compile_copy_
 from harness.state.deferred.host_copy import can_be_shared, once_a_host
 from harness.state.deferred.model import OnMeta, bytes_of, deferred, recorded
 from harness.state.deferred.recording import Recording
@@ -61,6 +62,8 @@ def on_meta(problem: Problem, seed: int, device: torch.device) -> OnMeta:
         else:
             model = once_a_host(f"{facts.key}-{seed}", build, owner=problem) if facts.key else build()
             built = OnMeta(model, recording=None, is_reused=facts.is_reused)
+            if built.model is not model:
+                compile_copy_(built.model, model)
     built.move_others_(device, attributes_too=not is_ours(type(problem).build_model.__module__))
     return built
 

@@ -85,6 +85,8 @@ def _derive_class_without_values(problem_class: Any) -> Any:  # noqa: C901 - it 
         @cached_property
         def _real_row(self) -> tuple[torch.Tensor, ...]:  # real data, from which all fake rows take their shapes
             with _disable_current_modes():  # leaves the mode in which new tensors are fake
+                if self._has_collate_fn:  # it may return a tensor for each sample, whose number no layout can say
+                    refuse_objects(super().gather(self._pick_first(4)))
                 return super().gather(self._pick_first(2))
 
     WithoutValues.__module__ = problem_class.__module__

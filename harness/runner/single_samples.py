@@ -9,7 +9,7 @@ from harness.sampling.policies import Partitioned
 def try_single_sample_if_needed(setup: Setup) -> None:
     """Find out whether the problem takes one sample, unless that is known already or makes no difference."""
     problem = setup.problem
-    if problem._has_collate_fn and not problem.is_fake and _may_pass_one_sample(setup):
+    if problem._has_collate_fn and _may_pass_one_sample(setup):
         try_single_sample(problem)
 
 

@@ -7,6 +7,7 @@
    of the flat vector that the optimizer updates.
 4. With `weights.load` the model gets the weights of that file.
 5. A user's model is copied if two builds share layers (`model_copies.py`).
+6. The wrappers of `torch.compile` are removed, and their modules are compiled in place (`compiled.py`).
 """
 
 import json
@@ -22,6 +23,7 @@ from torch import nn
 
 from harness.state.attributes import AttributeRoles, ModuleAttributes
 from harness.state.buffers import Buffers, ChangedBuffers
+from harness.state.compiled import has_wrappers, remove_wrappers_
 from harness.state.contents import ModelContents
 from harness.state.random_streams import GENERATORS_LOCK, forked_generators
 from harness.state.watched_parameters import watched_parameters
@@ -190,6 +192,9 @@ def seeded_and_watched(build_model: Callable[..., nn.Module]) -> Callable[..., n
         with _set_variable(_is_building, True), GENERATORS_LOCK.get(), forked_generators(seed):
             make = partial(build_model, problem, device, seed, *arguments, **options)
             model = problem._model_copies.build(make, "build_model") if is_users and not problem.is_fake else make()
+        if isinstance(model, nn.Module) and not problem._keeps_wrappers and has_wrappers(model):
+            problem._model_copies.note_wrappers()
+            model = remove_wrappers_(model)
         for layer in model.modules() if isinstance(model, nn.Module) else ():
             if isinstance(layer, nn.RNNBase):
                 vars(layer)["flatten_parameters"] = _leave_parameters

@@ -19,6 +19,7 @@ from torch.utils.weak import WeakIdKeyDictionary
 from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError, summarize_error
 from harness.state.buffers import checksum, kept_buffers
+from harness.state.compiled import compile_copy_
 from harness.state.deferred.model import bytes_of
 from harness.state.deferred.recording import Recording
 from harness.state.kept_attributes import locate_attributes
@@ -29,6 +30,7 @@ NEW_MODEL = "make new layers in each call, and do not use the model through a gl
 _SHARED = "shared by two builds"  # `results[_SHARED, function's name]` has the names of the shared tensors and layers
 _EDITS = "edits a shared model"  # `results[_EDITS, function's name]` has the message that has refused the function
 _UNCOPIED = ("copies train differently",)  # this key is in `results` after `give_up`
+_UNWRAPPED = ("had wrappers",)  # this key is in `results` after `note_wrappers`
 _HOOKS = ("_forward_pre_hooks", "_forward_hooks", "_backward_pre_hooks", "_backward_hooks")
 _lent: ContextVar[ExitStack | None] = ContextVar("restores the originals that are lent", default=None)
 _originals: ContextVar[WeakIdKeyDictionary | None] = ContextVar("the originals that a rank has copied", default=None)
@@ -38,7 +40,7 @@ class ModelCopies:
     """Calls the functions that make a problem's model, and remembers whether their results must be copied.
 
     Args:
-        results: the dict in which the findings are stored, under the three kinds of keys above.
+        results: the dict in which the findings are stored, under the keys above.
         large_bytes: the size from which two models are not kept in memory at once.
     """
 
@@ -55,6 +57,15 @@ class ModelCopies:
     def has_given_up(self) -> bool:
         """Whether all uses get the original."""
         return _UNCOPIED in self._results
+
+    @property
+    def had_wrappers(self) -> bool:
+        """Whether the wrappers of `torch.compile` have been removed from a model."""
+        return _UNWRAPPED in self._results
+
+    def note_wrappers(self) -> None:
+        """Remember that the wrappers of `torch.compile` are removed from a model."""
+        self._results[_UNWRAPPED] = True
 
     def give_up(self) -> None:
         """Let all further uses get the original."""
@@ -208,6 +219,7 @@ def _copy_model(model: nn.Module) -> nn.Module:
     for module in copied.modules():
         for table in (vars(module), *(vars(module).get(name, {}) for name in _HOOKS)):
             table.update({key: _rebind(value, copies) for key, value in table.items()})
+    compile_copy_(copied, model)
     return copied
 
 

@@ -17,6 +17,7 @@ import torch
 from torch import nn
 from torch.nn.utils import parametrize
 
+from harness.state.compiled import is_wrapper
 from harness.state.tensor_files import FILE, INDEX, has_lazy, separate, shards_of, write
 
 BASE_PREFIX = "base_"  # begins the names of weight files that lack the model's adapters
@@ -29,7 +30,7 @@ def is_a(module: object, *names: str) -> bool:
 
 def uncompiled(module: Any) -> Any:
     """Return the module that `torch.compile` was given, or the module itself."""
-    return uncompiled(module._orig_mod) if is_a(module, "OptimizedModule") else module
+    return uncompiled(module._orig_mod) if is_wrapper(module) else module
 
 
 def base_of(model: nn.Module) -> Any:

@@ -29,6 +29,7 @@ from harness.state import adapters
 from harness.state.attribute_values import SUFFIX, encode_attributes, load_attribute_
 from harness.state.attributes import LOADED
 from harness.state.buffers import dtype_for
+from harness.state.compiled import drop_wrapper_names
 from harness.state.pretrained import BASE_PREFIX, base_of, converted, rename_as_base, save_pretrained
 from harness.state.random_streams import forked_generators
 from harness.state.tensor_files import FILE, INDEX, is_dense, read, shards_of, write
@@ -56,9 +57,9 @@ def save_weights(
     state = _read_state(model)
     adapter = adapters.active_adapter(model)
     base = base_of(model) if adapter or not adapters.configs_of(model) else None  # with None, the `state_dict` is saved
-    buffers = {_strip_compile_prefix(name): buffer for name, buffer in model.named_buffers() if name in changed}
+    buffers = {drop_wrapper_names(name): buffer for name, buffer in model.named_buffers() if name in changed}
     rest = {name: buffer for name, buffer in buffers.items() if name not in state}
-    rest |= {_strip_compile_prefix(name): value for name, value in encode_attributes(model, changed).items()}
+    rest |= {drop_wrapper_names(name): value for name, value in encode_attributes(model, changed).items()}
     file = folder / (BASE_PREFIX + FILE if adapter and base is not None else FILE)
     try:
         if base is None:
@@ -158,11 +159,11 @@ def load_weights_(model: nn.Module, path: Path, field: str = "weights.load", hin
     state = _read_state(model)
     base = base_of(model)
     source = f"{field}={path}"
-    saved = {_strip_compile_prefix(name): tensor for name, tensor in read(path, field).items()}
+    saved = {drop_wrapper_names(name): tensor for name, tensor in read(path, field).items()}
     rest = read(_locate_rest_file(path), field) if _locate_rest_file(path).exists() else {}
     _load_attributes_(model, {name: rest.pop(name) for name in list(rest) if name.endswith(SUFFIX)}, source)
     for name, buffer in model.named_buffers():
-        key = _strip_compile_prefix(name)
+        key = drop_wrapper_names(name)
         saved_buffer = None if key in state else rest.pop(key, None)  # only buffers that are not persistent
         # A buffer of another shape is a cache, or depends on the batch size, and is skipped.
         if saved_buffer is not None and saved_buffer.shape == buffer.shape:
@@ -198,7 +199,7 @@ def load_weights_(model: nn.Module, path: Path, field: str = "weights.load", hin
 
 def _load_attributes_(model: nn.Module, encoded: Tensors, source: str) -> None:
     """Load encoded attributes, and note their names, so that the model is saved with them even if they stay."""
-    modules = {_strip_compile_prefix(path): module for path, module in model.named_modules()}
+    modules = {drop_wrapper_names(path): module for path, module in model.named_modules()}
     device = next((weight.device for weight in model.parameters() if not weight.is_meta), torch.device("cpu"))
     for key, value in encoded.items():
         path, _, name = key.removesuffix(SUFFIX).rpartition(".")
@@ -255,11 +256,7 @@ def _differ(tensor: torch.Tensor, other: torch.Tensor) -> bool:
 
 def _read_state(model: nn.Module) -> dict[str, torch.Tensor]:
     state = model.state_dict(keep_vars=True)
-    return {_strip_compile_prefix(name): tensor for name, tensor in state.items() if is_dense(tensor)}
-
-
-def _strip_compile_prefix(name: str) -> str:
-    return ".".join(part for part in name.split(".") if part != "_orig_mod")
+    return {drop_wrapper_names(name): tensor for name, tensor in state.items() if is_dense(tensor)}
 
 
 def _locate_rest_file(path: Path) -> Path:

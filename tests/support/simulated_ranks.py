@@ -36,6 +36,7 @@ def samples(number):
         training_stream=None,
         has_rows=False,
         runs_user_code=False,
+        _has_collate_fn=False,
         _has_users_script=False,
         traits=Traits(),
         loss_terms=LossTerms(),

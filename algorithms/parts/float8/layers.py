@@ -7,7 +7,6 @@ LoRA.
 
 from collections import Counter
 from collections.abc import Callable, Sequence
-from fnmatch import fnmatchcase
 from functools import partial
 from typing import Any
 
@@ -28,6 +27,7 @@ from harness.problems.batch import Samples
 from harness.problems.experts.grouped import load_evenly_
 from harness.problems.experts.modules import are_experts, experts_in
 from harness.problems.outline import shapes_of
+from harness.state.compiled import matches_name
 
 Passes = Callable[[Samples], Any]  # runs the forward and backward passes of a batch
 
@@ -152,7 +152,7 @@ def _is_linear(module: Any) -> bool:
 
 
 def _is_in(name: str, pattern: str) -> bool:
-    return fnmatchcase(name, pattern) or fnmatchcase(name, f"{pattern}.*")
+    return matches_name(name, pattern) or matches_name(name, f"{pattern}.*")
 
 
 def _forward_of(weight: Float8Weight) -> Callable[..., Any]:

@@ -25,6 +25,7 @@ from harness.problems.dry_runs import cached_on_problem
 from harness.problems.layered import Layered
 from harness.problems.outline import model_to_look_at
 from harness.problems.tokens.chunked_head import mark_head_
+from harness.state.compiled import is_compiled
 
 _CONTAINERS = (nn.ModuleList, nn.Sequential)
 
@@ -33,7 +34,7 @@ def find_blocks(model: nn.Module, problem: Problem) -> tuple[nn.Module, list[nn.
     """Return the module to call in place of the model, and its blocks in the order in which they run."""
     mark_head_(problem, model)  # marks the output layer if it computes a chunked loss, which is not checkpointed
     only_called = isinstance(problem, Layered) and not problem.has_own_loss  # the loss does nothing else with the model
-    if only_called and type(model) is nn.Sequential and not why_no_chain(problem):
+    if only_called and type(model) is nn.Sequential and not is_compiled(model) and not why_no_chain(problem):
         grouped = nn.Sequential(*find_units(model))
         return grouped, list(grouped)
     trace = trace_of(problem)  # a stack in a trace lists the running modules, outermost first

@@ -15,6 +15,7 @@ from algorithms.parts.split_models.trace import Trace
 from harness.environment.torch_private import _disable_current_modes
 from harness.errors import require
 from harness.problems.tokens.chunked_head import CHUNKED
+from harness.state.compiled import get_forward
 
 
 class ForwardState:
@@ -72,6 +73,7 @@ def checkpoint_blocks_(
     for block in blocks:
         if any(CHUNKED in vars(module) for module in block.modules()):  # a chunked loss keeps no logits
             continue
+        block.forward = get_forward(block)
         if kind == "attention":
             block.forward = partial(recomputing_attention, block.forward)
         elif trace.changed_buffers or trace.branches:  # a branch may depend on Python's or NumPy's random numbers

@@ -26,6 +26,7 @@ from harness.core.worker import Worker
 from harness.problems.batch import Samples
 from harness.problems.outline import META
 from harness.problems.structure.chain import chain_of
+from harness.state.compiled import compile_parts_
 from harness.state.parameters import Slot, flat_parameters, layout_of, trainable
 
 Weighted = Callable[[Callable[[], torch.Tensor]], torch.Tensor]  # calls a loss function, and weights its result
@@ -101,6 +102,7 @@ class ShardedModel[Kind: LayerShard]:
             if not why_no_chain(problem):
                 with built.with_zeros():
                     modules = find_units(chain_of(model, inputs_like(problem, 1, META).shape[1:]))
+                compile_parts_(modules, model)
                 self.in_place = overwrite_inputs(problem, modules)
             self._owned = owned_parameters(modules, local_parameters(model))
             lists = [nn.ParameterList(parameter.tensor for parameter in owned) for owned in self._owned]

@@ -9,13 +9,13 @@ the learning rate. All other keys are options of torch's parameter groups.
 """
 
 from collections.abc import Mapping, Sequence
-from fnmatch import fnmatchcase
 from typing import Any
 
 import torch
 from torch import nn
 
 from harness.errors import require
+from harness.state.compiled import matches_name
 
 Group = Mapping[str, Any]
 OWN_KEYS = ("names", "max_ndim", "lr_scale")
@@ -32,10 +32,14 @@ def check_group(group: Group) -> None:
         require(isinstance(value, int | float) and value >= 0, "groups", f"must have a number >= 0 as {key}", value)
 
 
+def list_patterns(patterns: str | Sequence[str]) -> list[str]:
+    """Return the patterns of a setting, which may have a single one in place of a list."""
+    return [patterns] if isinstance(patterns, str) else list(map(str, patterns))
+
+
 def matches(name: str, patterns: str | Sequence[str]) -> bool:
     """Return whether a parameter's name matches one of these shell patterns."""
-    pattern_list = [patterns] if isinstance(patterns, str) else patterns
-    return any(fnmatchcase(name, str(pattern)) for pattern in pattern_list)
+    return any(matches_name(name, pattern) for pattern in list_patterns(patterns))
 
 
 def selects(group: Group, name: str, shape: torch.Size) -> bool:

@@ -21,6 +21,7 @@ from harness.problems.experts.modules import experts_in
 from harness.problems.outline import model_to_look_at
 from harness.problems.tokens.chunked_head import CHUNKED
 from harness.problems.tokens.next_token import NextToken
+from harness.state.compiled import is_compiled
 
 
 def explain_eager_blocks(problem: Problem, settings: Parallelism) -> str:
@@ -81,7 +82,7 @@ def compile_blocks_(blocks: Iterable[nn.Module], compiler: Compiler) -> None:
     for unit in blocks:
         block = unit[0] if type(unit) is nn.Sequential and len(unit) == 1 else unit  # unwraps a single layer
         # A technique that replaces `forward` sets it on the instance, so it shows in `vars`. Such modules stay eager.
-        if "forward" in vars(block) or _computes_chunked_loss(block):
+        if "forward" in vars(block) or is_compiled(block) or _computes_chunked_loss(block):
             continue
         experts = experts_in(block).values()  # experts stay eager too, since their shapes depend on the routing
         for module in block.modules():

@@ -29,6 +29,7 @@ from harness.problems.base import Problem
 from harness.problems.batch import Batch, Samples
 from harness.problems.layered import Layered
 from harness.problems.single_samples import count_least_samples
+from harness.state.compiled import compile_parts_
 
 
 class BlockGroup(NamedTuple):
@@ -181,6 +182,9 @@ class LocalStages(LocalModel):
     @override
     def fill_parameters_(self) -> None:
         """Initialise the stages, and free those of other workers. `model` is an empty module afterwards."""
+        # The stages of a model that the user has compiled stay compiled, unless the schedule splits backward passes.
+        if not self._schedule.delays_weights and not self.is_compiled:
+            compile_parts_(self._cut.stages.values(), self.model)
         self._stages = self._cut.fill_stages_(
             plain_sgd=optimizer_of(self.algorithm).is_plain,
             layers=self.tensors,

@@ -37,6 +37,7 @@ from harness.problems.structure.tensor_styles import (
     transformers_heads,
 )
 from harness.problems.tokens.next_token import NextToken
+from harness.state.compiled import drop_wrapper_names
 
 # the column-parallel styles, each with the number of matrices fused in its weight
 FUSED = {COLUMN: 1, COLUMN_OF_LATENT: 1, COLUMN_QKV: 3, COLUMN_GATE_UP: 2}
@@ -53,7 +54,7 @@ def plan_of(problem: Layered) -> dict[str, str]:
     plan = dict[str, str]()
     for pattern, style in problem.tensor_plan().items():
         require(style in STYLES, f"tensor_plan[{pattern!r}]", f"must be one of {', '.join(STYLES)}", style)
-        names = matching(modules, str(pattern))
+        names = matching(modules, str(pattern)) or matching(modules, drop_wrapper_names(str(pattern)))
         if not names:
             fix = "use a name of `named_modules()`"
             raise UserError(f"the tensor_plan has {pattern!r}, which matches no module: {fix}")

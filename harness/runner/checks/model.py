@@ -6,6 +6,7 @@ import torch
 
 from algorithms.parts.optimizers.built_in import Optimizer, stand_ins
 from algorithms.parts.optimizers.parameter_groups import OWN_KEYS, selects
+from algorithms.parts.optimizers.patterns import describe_idle_patterns
 from algorithms.parts.sparse.optimizer import is_sparse_adam, make_dense_adam
 from algorithms.parts.step.gradient import GradientAlgorithm, notes_of_passes
 from harness.errors import UserError, guard_optional_check, require
@@ -14,6 +15,7 @@ from harness.inspection.traits import Traits
 from harness.problems.base import Problem
 from harness.problems.dry_runs import dry_run_model, first_samples
 from harness.problems.single_samples import count_least_samples
+from harness.runner.checks import refuse_new_run
 from harness.runner.checks.loss import check_loss
 from harness.runner.checks.sparse_tables import check_sparse_adam, check_sparse_tables
 from harness.runner.setup import Setup
@@ -36,9 +38,7 @@ def check_model(setup: Setup) -> list[str]:
     _check_sync_batch_norm(setup)
     notes += check_loss(setup)
     try_single_sample_if_needed(setup)
-    if (
-        count_least_samples(problem) > 1
-    ):  # each forward pass of a step needs more than one sample
+    if count_least_samples(problem) > 1:  # each forward pass of a step needs more than one sample
         batch_size = algorithm.count_batch_samples(problem)
         least = count_least_samples(problem) * algorithm.accumulate
         reason = f"the BatchNorm layer {traits.batch_norm} needs 2 samples in a forward pass"
@@ -48,6 +48,8 @@ def check_model(setup: Setup) -> list[str]:
         require(batch_size >= least, "algorithm.batch_size", f"must be at least {least}, as {reason}", batch_size)
     for name, optimizer in vars(algorithm).items():
         if isinstance(optimizer, Optimizer) and not optimizer.is_plain:
+            for sentence in describe_idle_patterns(f"algorithm.{name}", optimizer, problem):
+                notes += refuse_new_run(setup, sentence)
             notes += _check_optimizer(f"algorithm.{name}", optimizer, traits.shapes, traits.sparse)
             _check_modes(setup, name, optimizer)
     return notes + check_sparse_tables(setup)

@@ -20,6 +20,7 @@ from harness.records.manifest import RunInfo
 from harness.records.metrics import Summary
 from harness.records.migrations.formats import read_release
 from harness.records.mixed_loss import keep_definition
+from harness.records.model_names import keep_model_names
 from harness.records.own_steps import read_recorded_steps
 from harness.records.record import Record, has_run
 from harness.runner.build import rebuild_setup
@@ -165,6 +166,7 @@ class RunFolder:
         setup, self._notes = restore_settings(self._config, setup, earlier)
         manifest = earlier.manifest()
         problem = keep_curve_samples(keep_definition(setup.problem, manifest), manifest)
+        problem = keep_model_names(problem, manifest)
         if read_release(manifest) < (0, 23):
             problem = problem.with_findings({"_only_warns_about_data": True})
         return replace(setup, problem=problem)

@@ -236,6 +236,6 @@ def test_unsupported_models_are_refused_before_the_run(chosen, message):
         own_models.checked(problem_of(BATCH_NORM), "algorithm=ddp", *chosen.split())
 
 
-def test_a_parameter_group_that_matches_no_parameter_gets_a_note():
-    _, notes = own_models.checked(problem_of(BATCH_NORM), "algorithm=ddp", "algorithm.optimizer.groups=[{names:[ln]}]")
+def test_a_parameter_group_that_selects_no_parameter_gets_a_note():
+    _, notes = own_models.checked(problem_of(BATCH_NORM), "algorithm=ddp", "algorithm.optimizer.groups=[{max_ndim:0}]")
     assert any("selects no parameter; their names are like 0.0.weight" in note for note in notes)
