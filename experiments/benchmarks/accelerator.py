@@ -62,7 +62,7 @@ def charges(case: Case, roofline: Roofline) -> list[tuple[float, float]]:
     # Optimizers are to use `foreach`, as on a device. Torch does so only for the types of tensors in this list.
     foreach_types = [*optimizers.MODULE._foreach_supported_types, FakeTensor]
     foreach_on_fakes = patch.object(optimizers.MODULE, "_foreach_supported_types", foreach_types)
-    with FakeTensorMode(), optimizers.for_each(lambda: True), foreach_on_fakes:
+    with FakeTensorMode(), optimizers.for_each(lambda: True, lambda: True), foreach_on_fakes:
         call = case.build(torch.device("cpu"))
         call()  # an optimizer's first step creates its state
         # Collect (launch_s, run_s) of each operator. Ignore reads of values by the host, and count no operator as free.

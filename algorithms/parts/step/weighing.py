@@ -25,7 +25,7 @@ import torch.distributed as dist
 from torch import nn
 
 from algorithms.parts.worker_mesh import WorkerMesh
-from harness.core.declarations.deferred import check_later
+from harness.core.declarations.deferred import check_later, may_defer
 from harness.errors import UserError
 from harness.inspection.losses.counts import agree
 from harness.inspection.losses.graph import ReductionWatch, find_reductions
@@ -111,8 +111,8 @@ class Weighing:
         """Return the denominators of a micro-batch's loss terms, from its rows or from an extra forward pass."""
         if self._can_use_rules(rows):
             sums = {site: term.rule.of_samples(rows).sum() for site, term in self.terms.counted.items() if term.rule}
-            return {site: count if count.is_cuda else float(count) for site, count in sums.items()}
-        with torch.no_grad(), Reductions(self.terms.in_model, leaves_on_gpu=True).watching() as watcher:
+            return {site: count if count.is_cuda and may_defer() else float(count) for site, count in sums.items()}
+        with torch.no_grad(), Reductions(self.terms.in_model, leaves_on_gpu=may_defer()).watching() as watcher:
             loss()
         return self._read_counts(watcher.found)
 
@@ -122,7 +122,7 @@ class Weighing:
     def add_up(self, counts: Sequence[Counts], device: torch.device) -> None:
         """Sum the counts of all micro-batches of all ranks."""
         totals = [sum(batch_counts[site] for batch_counts in counts) for site in self.terms.counted]
-        if self._group is not None and device.type == "cuda":  # the totals stay tensors, so that the host does not wait
+        if self._group is not None and device.type == "cuda" and may_defer():  # the totals stay tensors on the GPU
             zero = torch.zeros((), dtype=torch.float64, device=device)
             summed = torch.stack([zero + total for total in totals])  # adding `zero` makes a tensor of a number
             dist.all_reduce(summed, group=self._group)
@@ -144,7 +144,7 @@ class Weighing:
             loss = compute()
             self._check_graph(number, loss, {})
             return loss
-        with Reductions(self.terms.in_model, leaves_on_gpu=True).watching() as watcher:
+        with Reductions(self.terms.in_model, leaves_on_gpu=may_defer()).watching() as watcher:
             loss = compute()
         if self._counts is None:  # nothing was counted in advance, so this pass's counts stand for every micro-batch
             self.add_up([self._read_counts(watcher.found)] * len(self._sizes), loss.device)

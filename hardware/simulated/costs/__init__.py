@@ -6,6 +6,8 @@ counts/             counts its flops, bytes, rows and cycles
 compute.py          turns these counts into seconds, for a device of conf/hardware/compute/
 gpu/                what a GPU charges beyond that: rates that depend on shapes, and fused kernels
 gpu_meter.py        the meter of a GPU, which fuses kernels
+substitution.py     charges one price in place of the operators of a block
+values_on_gpu/      charges the operators of a real GPU as those of the CPU
 image_kernels.py    the time of convolutions and other kernels for images on a GPU
 kernel_cost.py      the time of native kernels
 pace.py             stragglers, slowdowns and jitter

@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, Self, override
 
 import torch
@@ -15,6 +16,7 @@ from hardware.simulated.costs.gpu.fusion import Fusion, is_fusible
 from hardware.simulated.costs.gpu.kernels import UNFUSED
 from hardware.simulated.costs.gpu.partial_fusion import PARTIAL, NamedKernels
 from hardware.simulated.costs.metering import Meter
+from hardware.simulated.costs.substitution import Substitution
 from hardware.simulated.torch_tools.operators import ALIAS, ALLOCATE, wraps_others
 from harness.environment.torch_private import FakeTensor
 
@@ -23,7 +25,6 @@ if TYPE_CHECKING:
 
 _NO_KERNEL = {*ALLOCATE, "promote_types", "result_type", "can_cast"}  # these do not end a fused kernel
 _ADD = torch.ops.aten.add_.Tensor
-_PRICE = "seconds on the simulated GPU"  # key in the metadata of an autograd node whose own operators cost nothing
 
 
 class GpuMeter(Meter):
@@ -46,10 +47,9 @@ class GpuMeter(Meter):
         free: Callable[[], bool],
         made: Made | None,
     ) -> None:
-        super().__init__(roofline, charge, read, lambda: self._is_hidden or free(), made)
+        substitution = self._substitution = Substitution()
+        super().__init__(roofline, charge, read, lambda: substitution.is_hidden or free(), made)
         self.is_fusing = bool(roofline.fused)
-        self._is_hidden = False  # True inside `hidden`
-        self._has_prices = False  # whether `charged_as` has ever put a price on an autograd node
         self.is_compiled = False
         self._named = NamedKernels() if roofline.fused == PARTIAL else None  # chooses the operators to fuse
         self.fuses_attention = roofline.kernels is None or roofline.kernels.attention != UNFUSED
@@ -69,7 +69,7 @@ class GpuMeter(Meter):
         super().__exit__(kind, error, traceback)
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
-        if self._has_prices and self._charge_priced_node():
+        if self._substitution.has_prices and self._substitution.charge_priced_node():
             with self.hidden():
                 return super().__torch_dispatch__(func, types, args, kwargs)
         if not self.is_fusing or func.namespace == "prim":
@@ -88,7 +88,8 @@ class GpuMeter(Meter):
     @property
     @override
     def skips(self) -> Callable[[], bool]:
-        return lambda: (self._has_prices and self._charge_priced_node()) or self._free()
+        substitution = self._substitution
+        return lambda: (substitution.has_prices and substitution.charge_priced_node()) or self._free()
 
     def end_kernel(self, *needed: Tensor) -> None:
         """Charge the fused operators so far, and let them write these tensors to memory."""
@@ -115,15 +116,9 @@ class GpuMeter(Meter):
         finally:
             self.is_fusing, self.is_compiled = before
 
-    @contextmanager
-    def hidden(self) -> Iterator[None]:
-        """Run a block whose operators cost nothing."""
-        before = self._is_hidden
-        self._is_hidden = True
-        try:
-            yield
-        finally:
-            self._is_hidden = before
+    def hidden(self) -> AbstractContextManager[None]:
+        """Return a context whose operators cost nothing."""
+        return self._substitution.hidden()
 
     def charged_as(self, run: Callable[[], Tensor], inputs: Sequence[Any], forward: Call, backward: Call) -> Tensor:
         """Return `run()`, and charge two calls in place of its operators and of their backward pass."""
@@ -133,26 +128,11 @@ class GpuMeter(Meter):
         self._charge_kernel(self._roofline.operator_s(forward[0], forward[1], {}, forward[2]))
         with self.hidden():
             output = run()
-        if output.grad_fn is None:
-            return output
-        input_nodes = {tensor.grad_fn for tensor in inputs if tensor is not None}
-        nodes = list[Any]([output.grad_fn])
-        for node in nodes:  # the list grows to all autograd nodes of `run`; the first one gets the whole price
-            node.metadata[_PRICE] = 0.0
-            self._has_prices = True
-            parents = {parent for parent, _ in node.next_functions if parent is not None and parent.next_functions}
-            nodes += parents - input_nodes - set(nodes)
-        nodes[0].metadata[_PRICE] = self._roofline.operator_s(backward[0], backward[1], {}, backward[2])
+        if output.grad_fn is not None:
+            backward_s = self._roofline.operator_s(backward[0], backward[1], {}, backward[2])
+            charge = partial(self._charge_kernel, backward_s)
+            self._substitution.price_backward(tensors(inputs).values(), (output,), charge)
         return output
-
-    def _charge_priced_node(self) -> bool:
-        """Return whether the autograd node that runs has a price in place of its operators, and charge that once."""
-        if self._is_hidden or (node := _find_priced_node()) is None:
-            return False
-        if seconds := node.metadata[_PRICE]:
-            self._charge_kernel(seconds)
-            node.metadata[_PRICE] = 0.0
-        return True
 
     def _fuse(self, func: Any, types: Any, args: tuple, kwargs: dict, is_chosen: bool) -> Any:
         """Run an operator. Add it to the open fused kernel if it `is_chosen` and fusible; else charge it alone."""
@@ -208,11 +188,3 @@ def _is_on_device(operands: Any, options: dict) -> bool:
     """Return whether an operator's tensors have memory: those on "meta" only stand for shapes."""
     devices = [tensor.fake_device if isinstance(tensor, FakeTensor) else tensor.device for tensor in operands]
     return all(device is None or device.type != "meta" for device in (*devices, options.get("device")))
-
-
-def _find_priced_node() -> Any:
-    """Return the autograd node that runs now, if it has a price, and activation checkpointing is not recomputing."""
-    node: Any = torch._C._current_autograd_node()
-    if node is None or _PRICE not in node.metadata or torch._C._autograd._top_saved_tensors_default_hooks(True):
-        return None
-    return node

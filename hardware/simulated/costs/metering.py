@@ -15,6 +15,7 @@ from hardware.simulated.costs.optimizers import StepCounters
 from hardware.simulated.costs.phases import BEGIN_PHASE
 from hardware.simulated.costs.priced import has_price
 from hardware.simulated.costs.synchronization import waits
+from hardware.simulated.costs.values_on_gpu.operators import is_transfer, translate_call
 from hardware.simulated.torch_tools.operators import ALIAS, wraps_others
 from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import FakeTensor
@@ -152,6 +153,9 @@ class Meter(DispatchMode):
     def _compute_price(self, operator: Any, inputs: tuple, options: dict, output: Any) -> Price:
         if operator is SPEND and not is_on_meta(inputs, output):
             return Price(operator, 1e-9 * inputs[1])  # `spend_time` passes its duration in nanoseconds
+        if is_transfer(operator, inputs, output):
+            return Price(DETACH, None)  # the one price without a launch
+        operator, inputs, output = translate_call(operator, inputs, output)
         is_free, unpriced = _classify_operator(operator)
         if is_free or is_on_meta(inputs, output):
             return Price(operator, 0.0)  # the process group charges it, or nothing is written

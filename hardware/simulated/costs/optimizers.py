@@ -1,4 +1,4 @@
-"""Lets torch's optimizers treat parameters as on a device, though the CPU that simulates it holds them."""
+"""Lets torch's optimizers treat parameters as on the simulated device, whichever real one holds them."""
 
 import importlib
 from collections.abc import Callable
@@ -16,14 +16,14 @@ _COUNTING = ("Adadelta", "Adagrad", "Adam", "AdamW", "Adamax", "ASGD", "NAdam", 
 _LABELS = {f"Optimizer.step#{name}.step" for name in _COUNTING}  # profiler labels of the optimizers that count steps
 
 
-def for_each(applies: Callable[[], bool]) -> AbstractContextManager[None]:
-    """Return a context in which optimizers launch one operator for all parameters together if `applies()`.
+def for_each(is_rank: Callable[[], bool], has_streams: Callable[[], bool]) -> AbstractContextManager[None]:
+    """Return a context in which a rank's optimizers launch one operator for all parameters together if it has streams.
 
-    That is torch's default (`foreach`) for parameters on a device, but not for those on a CPU. An explicit `foreach`
-    still counts.
+    That is torch's default (`foreach`) for parameters on a device, but not for those on a CPU. Here the simulated
+    device decides, wherever the parameters really lie. An explicit `foreach` still counts.
     """
-    meanings = {"_get_foreach_kernels_supported_devices": lambda: ["cpu", "cuda"]}
-    return replaced(MODULE, meanings, applies)
+    meanings = {"_get_foreach_kernels_supported_devices": lambda: ["cpu", "cuda"] if has_streams() else []}
+    return replaced(MODULE, meanings, is_rank)
 
 
 class StepCounters:

@@ -9,7 +9,9 @@ import numpy as np
 import torch
 import torch.distributed as dist
 
-from hardware.simulated.costs.compute import Made
+from hardware.simulated.costs.compute import Charge, Compute, Made, Roofline
+from hardware.simulated.costs.repeats.tally import Tally
+from hardware.simulated.costs.values_on_gpu.composites import Charger
 from hardware.simulated.devices.device import Device
 from hardware.simulated.devices.host_memory import SimulatedHostMemory
 from hardware.simulated.devices.packing import Packer
@@ -40,7 +42,7 @@ class SimulatedPlace(MemoryPlace):
             self.node = machine.memory.socket(rank)
             self.num_nodes = machine.memory.num_sockets(machine.num_ranks)
             self.num_memories = machine.memory.sockets
-        self.device = torch.device("cpu")
+        self.device = torch.device("cpu")  # unless `hardware.values_on` names a GPU
         self.on_gpu = device.streams
         self.mortal_ranks = frozenset(machine.engine.deaths)
         self.clock = VirtualClock(machine.engine)
@@ -337,10 +339,28 @@ class SimulatedPlace(MemoryPlace):
         compute = self._machine.compute_of(self.rank)
         activity.measure = compute.meter()
         landing = nullcontext() if models is None else Landing(self._machine.engine, models, self.rank, spend)
-        device = self.timelines
-        meter = compute.watch(charge, device.read, lambda: activity.uncharged > 0, self._on_output)
         can_time_passes = compute.kernel is not None or activity.measure is not None
         passes = allowing_passes(can_time_passes and not compute.streams)  # whether the rank may use native passes
-        tally = device.make_tally(1.0 if factor is None else factor)
-        with self._machine.values.used(), self._machine.repeats.of(compute, meter, tally), landing, passes:
+        tally = self.timelines.make_tally(1.0 if factor is None else factor)
+        with self._machine.values.used(), self._watch_operators(compute, charge, tally), landing, passes:
+            yield
+
+    @contextmanager
+    def _watch_operators(self, compute: Compute, charge: Charge, tally: Tally | None) -> Iterator[None]:
+        """Run a block under the meter of the rank's device."""
+        activity = self._machine.engine.current
+        values = self._machine.values
+        repeats = self._machine.repeats
+
+        def is_free() -> bool:
+            return activity.uncharged > 0
+
+        if not (values.is_on_gpu and isinstance(compute, Roofline)):
+            with repeats.of(compute, compute.watch(charge, self.timelines.read, is_free, self._on_output), tally):
+                yield
+            return
+        charger = Charger(compute, values.recordings, charge, is_free)
+        repeats.add_unpriced(charger.unpriced)
+        meter = compute.watch(charge, self.timelines.read, charger.is_free, self._on_output)
+        with charger.entered(), repeats.of(compute, meter):  # a tally would charge operators that the charger hides
             yield

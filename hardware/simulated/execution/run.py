@@ -31,7 +31,8 @@ from harness.inspection.eager import eager
 
 def train(hardware: Description, program: Program, progress: Callable[[int], None], follower: Follower) -> Execution:
     """Run a program that computes real values; see `Hardware.execute`."""
-    with switched(hardware.tf32):
+    values = RealValues(hardware.values_on)
+    with switched(hardware.tf32), values.opened():
         repeats = Repeats(hardware.devices)
         begin_s = time.perf_counter()
         # After a restart, the machine's slowdowns and link changes go on from the time that has been spent.
@@ -41,7 +42,7 @@ def train(hardware: Description, program: Program, progress: Callable[[int], Non
         simulation.machine.repeats = repeats
         for place in simulation.places:
             place.keep_only_totals()
-        _compute_values_on(RealValues(hardware.values_on), simulation.machine)
+        _compute_values_on(values, simulation)
         return run_program(hardware, program, simulation, progress, follower, begin_s)
 
 
@@ -95,9 +96,12 @@ def run_program(
     return _collect_execution(program, simulation, workers, begin_s)
 
 
-def _compute_values_on(values: RealValues, machine: Machine) -> None:
+def _compute_values_on(values: RealValues, simulation: Simulation) -> None:
     """Let the ranks compute their values on the device, or with the threads, that `hardware.values_on` names."""
+    machine = simulation.machine
     machine.values = values
+    for place in simulation.places:
+        place.device = values.device
     if values.num_threads > 1:
         machine.engine.use_all_cores()
         machine.engine.after_turn = release_threads

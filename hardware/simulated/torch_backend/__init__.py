@@ -8,5 +8,6 @@ untimed.py        the collectives inside `worker.off_the_clock()`
 store.py          the store for the ranks' rendezvous
 torch_world.py    gives each rank its own world of groups
 torch_streams.py  leads torch's stream calls to the simulated devices
+cuda_streams.py   keeps the ranks on one stream of a real GPU
 torch_fakes.py    adapts torch to fake tensors
 """

@@ -62,7 +62,7 @@ def simulated(device_of_thread: Callable[[], Any]) -> Iterator[None]:
         replaced(torch.cpu, bind_to_device(_CPU), applies=has_streams, classes=_CLASSES),
         replaced(torch.accelerator, bind_to_device(_ACCELERATOR), applies=has_streams),
         replaced(torch, top_level, applies=has_streams, classes={"Event": Event}),
-        optimizers.for_each(has_streams),  # optimizers default to `foreach`, as on a real GPU
+        optimizers.for_each(lambda: device_of_thread() is not None, has_streams),
         ExitStack() as patches,
     ):
         for name in _READS:

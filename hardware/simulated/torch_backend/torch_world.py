@@ -127,7 +127,7 @@ def isolated(seed: int, fake: bool = False) -> Iterator[None]:
             patch(sys, "excepthook", sys.excepthook),
             forked_generators(),
             torch_streams.simulated(_get_device),
-            phases.of_pipelines(lambda: _get_device() is not None),
+            phases.of_pipelines(is_rank),
             futures.simulated(_get_futures),
             _disable_monitors(),
             _adapt_to_fakes() if fake else nullcontext(),
@@ -147,7 +147,7 @@ def _disable_monitors() -> Iterator[None]:
     with ExitStack() as stack:
         for owner, name in monitors:
             if hasattr(owner, name):
-                stack.enter_context(replaced(owner, {name: lambda *_: None}, lambda: hasattr(_thread, "world")))
+                stack.enter_context(replaced(owner, {name: lambda *_: None}, is_rank))
         yield
 
 
@@ -156,6 +156,11 @@ def _adapt_to_fakes() -> AbstractContextManager[None]:
     from hardware.simulated.torch_backend import torch_fakes  # noqa: PLC0415 - torch's pipelining takes a second to import
 
     return torch_fakes.adapted()
+
+
+def is_rank() -> bool:
+    """Return whether the calling thread belongs to a simulated rank."""
+    return hasattr(_thread, "world")
 
 
 def _get_device() -> Any:

@@ -6,17 +6,35 @@ the worker next waits for its device, as it does before a checkpoint and at its 
 
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any
 
 import torch
 
 _thread = threading.local()  # `waiting` has a thread's pending checks, oldest first: (CUDA event, check, host copies)
+_may_defer = ContextVar("whether values may stay on a GPU", default=True)
+
+
+@contextmanager
+def reading_at_once() -> Iterator[None]:
+    """Read values in this block as on a CPU. A simulated rank does so, whichever real device holds its tensors."""
+    token = _may_defer.set(False)
+    try:
+        yield
+    finally:
+        _may_defer.reset(token)
+
+
+def may_defer() -> bool:
+    """Return whether the calling thread leaves numbers on a GPU, so that it does not wait for them."""
+    return _may_defer.get()
 
 
 def check_later(check: Callable[..., None], *numbers: float | torch.Tensor) -> None:
     """Call `check` with these scalars as Python numbers: now if none is on a GPU, else once they reach the host."""
-    if not any(isinstance(number, torch.Tensor) and number.is_cuda for number in numbers):
+    if not (may_defer() and any(isinstance(number, torch.Tensor) and number.is_cuda for number in numbers)):
         check(*(number.tolist() if isinstance(number, torch.Tensor) else number for number in numbers))
         return
     copies = [_copy_to_host(number) for number in numbers]

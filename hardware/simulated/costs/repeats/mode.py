@@ -41,6 +41,10 @@ class Repeats:
         self._charges = defaultdict[tuple[int, float], object](KnownCharge * KEPT_CHARGES)  # see `Tally.charges`
         self._unpriced: list[Counter[str]] = []  # the `Meter.unpriced` of each rank
 
+    def add_unpriced(self, calls: Counter[str]) -> None:
+        """Let `count_unpriced` include the calls that a rank counts here."""
+        self._unpriced.append(calls)
+
     def count_unpriced(self) -> Counter[str]:
         """Return the calls of all ranks to operators without a price of their own."""
         return sum(self._unpriced, Counter[str]())
@@ -54,7 +58,7 @@ class Repeats:
             tally: lets compiled code repeat charges by itself; None if a charge does more than add to its numbers.
         """
         if isinstance(meter, Meter):
-            self._unpriced.append(meter.unpriced)
+            self.add_unpriced(meter.unpriced)
         if self._native is None or not _is_priced_by_signature(compute):
             return meter
         assert isinstance(meter, Meter)

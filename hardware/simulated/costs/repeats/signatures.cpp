@@ -1,7 +1,7 @@
 // Runs the operators of a metered thread without converting their arguments for Python, and numbers their signatures.
 //
-// The signature of a call is all that its price can depend on: the operator, the dtypes, shapes and strides of its
-// arguments and results, which of them are the same tensor, and all other values but floating-point numbers. It is
+// The signature of a call is all that its price can depend on: the operator, the devices, dtypes, shapes and strides of
+// its arguments and results, which of them are the same tensor, and all other values but floating-point numbers. It is
 // taken after every call, so a result whose shape depends on values has a signature for each shape.
 //
 // On a CPU the kernel also repeats known charges by itself (tally.py), which saves a call of Python for each operator.
@@ -45,8 +45,8 @@ constexpr size_t KEPT_BYTES = 32 << 20;  // the memory for signatures; when it i
 constexpr size_t KEPT_CHARGES = 8192;    // as in tally.py
 constexpr DispatchKeySet BELOW_PYTHON(DispatchKeySet::FULL_AFTER, DispatchKey::Python);
 constexpr DispatchKeySet FROM_PYTHON_UP = DispatchKeySet(DispatchKeySet::FULL) ^ BELOW_PYTHON;
-constexpr DispatchKeySet PLAIN(
-    {DispatchKey::CPU, DispatchKey::AutogradCPU, DispatchKey::ADInplaceOrView, DispatchKey::AutocastCPU});
+constexpr DispatchKeySet PLAIN({DispatchKey::CPU, DispatchKey::AutogradCPU, DispatchKey::AutocastCPU, DispatchKey::CUDA,
+                                DispatchKey::AutogradCUDA, DispatchKey::AutocastCUDA, DispatchKey::ADInplaceOrView});
 
 struct KnownCharge {
   int64_t key;  // from the number of a signature, and whether the call is in a backward pass
@@ -74,7 +74,7 @@ struct Watcher {
 thread_local Watcher watcher;
 thread_local std::optional<c10::ArrayRef<IValue>> computed;  // the results of the call that the mode is looking at
 
-// Whether a value has only dense tensors of the CPU without a subclass, and values that a signature can hold.
+// Whether a value has only dense tensors of the CPU or a GPU without a subclass, and values that a signature can hold.
 bool is_plain(const IValue& value) {
   if (value.isTensor()) {
     const auto& tensor = value.toTensor();
@@ -131,7 +131,7 @@ class Signature {
     if (impl->is_wrapped_number()) return put('w', 0);  // Python sees a number
     const auto [first, is_new] = tensors_.emplace(impl, tensors_.size());
     if (!is_new) return put('=', first->second);
-    put('t', static_cast<int64_t>(tensor.scalar_type()));
+    put(tensor.is_cpu() ? 't' : 'g', static_cast<int64_t>(tensor.scalar_type()));
     put(tensor.dim());
     for (const auto size : tensor.sizes()) put(size);
     for (const auto stride : tensor.strides()) put(stride);

@@ -1,0 +1,171 @@
+"""Charges the functions that torch takes apart differently on CUDA as the operators that they call on a CPU.
+
+A dispatch mode sees only their parts, so they are replaced at autograd's dispatch key. The GPU still computes them with
+its own kernels. Their charges are recorded once for each signature, from the same call on fake tensors of the CPU.
+"""
+
+import threading
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from hardware.simulated.costs.compute import Charge, Roofline
+from hardware.simulated.costs.counts.operands import tensors
+from hardware.simulated.costs.gpu_meter import end_kernel
+from hardware.simulated.costs.metering import Meter
+from hardware.simulated.costs.substitution import Substitution
+from harness.environment.torch_private import FakeTensorMode, require, tree_map_only
+
+KEPT_CALLS = 1000  # the signatures whose charges are kept; when there are more, all are forgotten
+_aten = torch.ops.aten
+_RECURRENT = (_aten.lstm, _aten.gru, _aten.rnn_tanh, _aten.rnn_relu)
+_COMPOSITES = (
+    *(_aten.dropout.default, _aten.rms_norm.default, _aten.scaled_dot_product_attention.default),
+    *(_aten.lstm_cell.default, _aten.gru_cell.default),
+    *(layer.input for layer in _RECURRENT),
+    *(layer.data for layer in _RECURRENT),  # for packed sequences
+)
+_LATE_PASS = 2**62  # a meter that has seen this backward pass charges no other for its start
+_thread = threading.local()  # its attribute `charger` is the `Charger` of the calling rank
+
+
+@dataclass
+class _Recording:
+    """The charges of a call on the CPU, each as its seconds to launch and to run."""
+
+    forward: list[tuple[float, float]] = field(default_factory=list)
+    backward: list[tuple[float, float]] = field(default_factory=list)
+    unpriced: Counter[str] = field(default_factory=Counter)
+
+
+Recordings = dict[Hashable, _Recording]  # those of one run, by the kind of device and the signature of the call
+
+
+class Charger:
+    """Charges the composite functions of one rank.
+
+    Args:
+        charge, free: the callbacks that `Compute.watch` describes. The rank's meter gets `is_free` in place of `free`.
+    """
+
+    def __init__(self, roofline: Roofline, recordings: Recordings, charge: Charge, free: Callable[[], bool]) -> None:
+        self._roofline = roofline
+        self._recordings = recordings
+        self._charge = charge
+        self._free = free
+        self._substitution = Substitution()
+        self.unpriced = Counter[str]()
+
+    def is_free(self) -> bool:
+        """Return whether an operator that is called now has no charge of its own."""
+        substitution = self._substitution
+        return substitution.is_hidden or self._free() or (substitution.has_prices and substitution.charge_priced_node())
+
+    @contextmanager
+    def entered(self) -> Iterator[None]:
+        """Charge the calling thread's composite functions in a block, while `replace_composites` is in force."""
+        _thread.charger = self
+        try:
+            yield
+        finally:
+            _thread.charger = None
+
+    def call(self, operator: Any, args: tuple, kwargs: dict[str, Any]) -> Any:
+        """Run a composite function on the GPU, and charge the CPU's operators for it and for its backward pass."""
+        inputs = tensors(args).values()
+        if self.is_free() or any(type(tensor) not in (Tensor, nn.Parameter) for tensor in inputs):
+            return _run_decomposed(operator, args, kwargs)
+        with self._substitution.hidden():
+            output = _run_decomposed(operator, args, kwargs)
+            recording = self._get_or_record(operator, args, kwargs)
+        self._replay(recording.forward)
+        self.unpriced.update(recording.unpriced)
+        outputs = output if isinstance(output, tuple) else (output,)
+        self._substitution.price_backward(inputs, outputs, partial(self._replay, recording.backward))
+        return output
+
+    def _get_or_record(self, operator: Any, args: tuple, kwargs: dict[str, Any]) -> _Recording:
+        has_gradients = torch.is_grad_enabled()
+        key = id(self._roofline), operator, has_gradients, _describe_argument(args), *kwargs.items()
+        if key not in self._recordings:
+            if len(self._recordings) == KEPT_CALLS:
+                self._recordings.clear()
+            with ThreadPoolExecutor(1) as pool:  # a new thread has none of the rank's modes, hooks and autocast
+                recording = pool.submit(_record_call, self._roofline, operator, args, kwargs, has_gradients)
+            self._recordings[key] = recording.result()
+        return self._recordings[key]
+
+    def _replay(self, charges: list[tuple[float, float]]) -> None:
+        if charges:
+            end_kernel()
+        for launch_s, run_s in charges:
+            self._charge(launch_s, run_s)
+
+
+@contextmanager
+def replace_composites() -> Iterator[None]:
+    """Pass the composite functions of CUDA tensors to the calling thread's `Charger`, if it has one, in a block."""
+    require("a simulated GPU")
+    library = torch.library.Library("aten", "IMPL")
+    for operator in _COMPOSITES:
+        library.impl(operator, partial(_call_composite, operator), "AutogradCUDA")
+    try:
+        yield
+    finally:
+        library._destroy()
+
+
+def _call_composite(operator: Any, *args: Any, **kwargs: Any) -> Any:
+    charger: Charger | None = getattr(_thread, "charger", None)
+    return _run_decomposed(operator, args, kwargs) if charger is None else charger.call(operator, args, kwargs)
+
+
+def _run_decomposed(operator: Any, args: tuple, kwargs: dict[str, Any]) -> Any:
+    return operator._op_dk(torch.DispatchKey.CompositeImplicitAutograd, *args, **kwargs)
+
+
+def _describe_argument(value: Any) -> Hashable:
+    """Return all of an argument that the operators of a call can depend on."""
+    if isinstance(value, list | tuple):
+        return tuple(map(_describe_argument, value))
+    if not isinstance(value, Tensor):
+        return value
+    if value.is_cpu:  # the batch sizes of a packed sequence
+        return tuple(torch._C.TensorBase.tolist(value))  # `Tensor.tolist` would wait for the simulated device
+    return value.shape, value.stride(), value.dtype, value.requires_grad
+
+
+def _record_call(roofline: Roofline, operator: Any, args: tuple, kwargs: dict, has_gradients: bool) -> _Recording:
+    """Return the charges of a call, and of the backward pass from its first result, with fake tensors of the CPU."""
+    charges: list[tuple[float, float]] = []
+    meter = roofline.watch(lambda *seconds: charges.append(seconds), read=lambda: None, free=lambda: False)
+    assert isinstance(meter, Meter)
+    meter.last_pass = _LATE_PASS
+    with FakeTensorMode(allow_non_fake_inputs=True), torch.set_grad_enabled(has_gradients):
+        fake_args = tree_map_only(Tensor, _make_fake, args)
+        with meter:
+            output = operator(*fake_args, **kwargs)
+        num_forward = len(charges)
+        first = output[0] if isinstance(output, tuple) else output
+        if first.grad_fn is not None:
+            gradient = torch.empty_like(first)
+            with meter:
+                torch.autograd.grad(first, _list_leaves(fake_args), gradient, allow_unused=True)
+    return _Recording(charges[:num_forward], charges[num_forward:], meter.unpriced)
+
+
+def _make_fake(tensor: Tensor) -> Tensor:
+    if tensor.is_cpu:
+        return tensor
+    return torch.empty_strided(tensor.shape, tensor.stride(), dtype=tensor.dtype, requires_grad=tensor.requires_grad)
+
+
+def _list_leaves(args: tuple) -> list[Tensor]:
+    return [tensor for tensor in tensors(args).values() if tensor.requires_grad]

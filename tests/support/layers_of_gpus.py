@@ -1,0 +1,84 @@
+"""Users' models with the layers for which torch calls other operators on a GPU, and data for them."""
+
+import torch
+from torch import nn
+from torch.nn import functional
+from torch.nn.utils.rnn import PackedSequence
+from torch.utils.checkpoint import checkpoint
+from torch.utils.data import TensorDataset
+
+WIDTH, POSITIONS, CLASSES, SAMPLES = 32, 8, 5, 96
+
+
+def sequences(is_padded=False):
+    """Return sequences with a label for each position. With `is_padded`, a random part of the labels is ignored."""
+    generator = torch.Generator().manual_seed(0)
+    inputs = torch.randn(SAMPLES, POSITIONS, WIDTH, generator=generator)
+    labels = inputs[..., :CLASSES].argmax(-1)
+    if is_padded:
+        labels[torch.rand(labels.shape, generator=generator) < 0.3] = -100
+    return TensorDataset(inputs, labels)
+
+
+class Attention(nn.Module):
+    def __init__(self, dropout):
+        super().__init__()
+        self.norm = nn.RMSNorm(WIDTH)
+        self.qkv = nn.Linear(WIDTH, 3 * WIDTH)
+        self.dropout = dropout
+
+    def forward(self, inputs):
+        heads = self.qkv(self.norm(inputs)).unflatten(-1, (3, 2, -1)).permute(2, 0, 3, 1, 4)
+        dropout = self.dropout if self.training else 0.0
+        mixed = functional.scaled_dot_product_attention(*heads, dropout_p=dropout, is_causal=True)
+        return inputs + functional.dropout(mixed.transpose(1, 2).flatten(2), dropout)
+
+
+class Recomputed(Attention):
+    def forward(self, inputs):
+        return checkpoint(super().forward, inputs, use_reentrant=False)
+
+
+class Convolution(nn.Sequential):
+    def __init__(self, dropout):
+        super().__init__(nn.Conv2d(1, 4, 3, padding=1), nn.BatchNorm2d(4), nn.ReLU(), nn.Dropout(dropout))
+
+    def forward(self, inputs):
+        return inputs + super().forward(inputs[:, None]).mean(1)
+
+
+class Lstm(nn.Module):
+    def __init__(self, dropout):
+        super().__init__()
+        self.cells = nn.LSTM(WIDTH, WIDTH, num_layers=2, batch_first=True, dropout=dropout)
+
+    def forward(self, inputs):
+        return self.cells(inputs)[0]
+
+
+class PackedGru(nn.Module):
+    def __init__(self, dropout):
+        super().__init__()
+        self.cells = nn.GRU(WIDTH, WIDTH)
+
+    def forward(self, inputs):
+        # The pretended GPUs lack `pack_padded_sequence`. The second half of the positions has only the first sample.
+        early, late = inputs.transpose(0, 1).chunk(2)
+        batch_sizes = torch.tensor([len(inputs)] * len(early) + [1] * len(late))
+        _, last = self.cells(PackedSequence(torch.cat([early.flatten(0, 1), late[:, 0]]), batch_sizes))
+        return inputs + last[0][:, None]
+
+
+class Encoder(nn.TransformerEncoderLayer):
+    def __init__(self, dropout):
+        super().__init__(WIDTH, 2, 2 * WIDTH, dropout, batch_first=True)
+
+
+class Head(nn.Linear):
+    def forward(self, inputs):
+        return super().forward(inputs).transpose(1, 2)  # (batch, classes, positions)
+
+
+def model(layer, dropout=0.0):
+    """Return two layers of the class with this name, and a head."""
+    return nn.Sequential(globals()[layer](dropout), globals()[layer](dropout), Head(WIDTH, CLASSES))
