@@ -37,6 +37,7 @@ class GpuMeter(Meter):
         is_fusing: whether elementwise operators and reductions are fused now.
         is_compiled: whether compiled code runs now, which is fused in full even if `Roofline.fused` is "partial".
         fuses_attention: whether `scaled_dot_product_attention` is one kernel.
+        has_values: whether fake tensors stand for tensors with values, and so get the same operators.
     """
 
     def __init__(
@@ -51,6 +52,7 @@ class GpuMeter(Meter):
         super().__init__(roofline, charge, read, lambda: substitution.is_hidden or free(), made)
         self.is_fusing = bool(roofline.fused)
         self.is_compiled = False
+        self.has_values = False
         self._named = NamedKernels() if roofline.fused == PARTIAL else None  # chooses the operators to fuse
         self.fuses_attention = roofline.kernels is None or roofline.kernels.attention != UNFUSED
         self._fusion = Fusion(self._run_fused, made or (lambda _: None))
@@ -119,6 +121,10 @@ class GpuMeter(Meter):
     def hidden(self) -> AbstractContextManager[None]:
         """Return a context whose operators cost nothing."""
         return self._substitution.hidden()
+
+    def predicts(self, tensor: Tensor) -> bool:
+        """Return whether a tensor belongs to a prediction, and so needs neither values nor the CPU's operators."""
+        return isinstance(tensor, FakeTensor) and not self.has_values
 
     def charged_as(self, run: Callable[[], Tensor], inputs: Sequence[Any], forward: Call, backward: Call) -> Tensor:
         """Return `run()`, and charge two calls in place of its operators and of their backward pass."""

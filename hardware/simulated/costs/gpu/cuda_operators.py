@@ -29,6 +29,9 @@ class Charging(Protocol):
     fuses_attention: bool
     is_fusing: bool
 
+    def predicts(self, tensor: Tensor) -> bool:
+        """Return whether a tensor belongs to a prediction, and so needs neither values nor the CPU's operators."""
+
     def charged_as(self, run: Callable[[], Tensor], inputs: Sequence[Any], forward: Call, backward: Call) -> Tensor:
         """Return `run()`, and charge two calls in place of its operators and of their backward pass."""
 
@@ -87,7 +90,7 @@ def _run_rms_norm(
     """Charge RMSNorm as LayerNorm, whose CUDA kernel it shares."""
     if weight is not None and weight.dtype != x.dtype:
         return None  # with mixed dtypes CUDA has no single kernel either
-    if isinstance(x, FakeTensor):
+    if meter.predicts(x):
         return torch.native_layer_norm(x, shape, weight, bias=None, eps=eps or 0.0)[0]
     if meter.is_fusing:
         return None  # the meter fuses the CPU's separate operators into one kernel anyway
@@ -100,7 +103,7 @@ def _run_rms_norm(
 def _run_dropout(meter: Charging, on_cpu: Callable, x: Tensor, p: float, train: bool) -> Tensor | None:
     if not (train and 0 < p < 1):
         return None
-    if isinstance(x, FakeTensor):
+    if meter.predicts(x):
         return torch.native_dropout(x, p, train)[0]
     y_and_mask = _make_meta_tensor(x.shape, x.dtype), _make_meta_tensor(x.shape, torch.bool)
     forward: Call = _aten.native_dropout.default, (x,), y_and_mask
@@ -129,7 +132,7 @@ def _run_attention(
     if not meter.fuses_attention:
         return _compute_unfused_attention(query, key, value, mask, p, is_causal, scale)
     fused = _aten._scaled_dot_product_cudnn_attention.default
-    if isinstance(query, FakeTensor):
+    if meter.predicts(query):
         if mask is not None and mask.dtype == torch.bool:  # the kernel takes a mask as a bias of the scores
             mask = torch.where(mask, 0.0, query.new_full((), -torch.inf))
         return fused(query, key, value, mask, compute_log_sumexp=True, dropout_p=p, is_causal=is_causal, scale=scale)[0]

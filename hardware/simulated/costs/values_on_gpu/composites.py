@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -18,7 +18,7 @@ from torch import Tensor, nn
 
 from hardware.simulated.costs.compute import Charge, Roofline
 from hardware.simulated.costs.counts.operands import tensors
-from hardware.simulated.costs.gpu_meter import end_kernel
+from hardware.simulated.costs.gpu_meter import GpuMeter, end_kernel
 from hardware.simulated.costs.metering import Meter
 from hardware.simulated.costs.substitution import Substitution
 from harness.environment.torch_private import FakeTensorMode, require, tree_map_only
@@ -36,13 +36,21 @@ _LATE_PASS = 2**62  # a meter that has seen this backward pass charges no other 
 _thread = threading.local()  # its attribute `charger` is the `Charger` of the calling rank
 
 
-@dataclass
+@dataclass(frozen=True)
 class _Recording:
-    """The charges of a call on the CPU, each as its seconds to launch and to run."""
+    """What a call does on the CPU.
 
-    forward: list[tuple[float, float]] = field(default_factory=list)
-    backward: list[tuple[float, float]] = field(default_factory=list)
-    unpriced: Counter[str] = field(default_factory=Counter)
+    Args:
+        forward, backward: the charges of both passes, each as its seconds to launch and to run.
+        strides: those of its first result, which decide whether a later `reshape` has to copy.
+        gradient_strides: those of the gradients of its tensor arguments, by position, for the same reason.
+    """
+
+    forward: list[tuple[float, float]]
+    backward: list[tuple[float, float]]
+    unpriced: Counter[str]
+    strides: tuple[int, ...]
+    gradient_strides: dict[int, tuple[int, ...]]
 
 
 Recordings = dict[Hashable, _Recording]  # those of one run, by the kind of device and the signature of the call
@@ -82,23 +90,26 @@ class Charger:
         inputs = tensors(args).values()
         if self.is_free() or any(type(tensor) not in (Tensor, nn.Parameter) for tensor in inputs):
             return _run_decomposed(operator, args, kwargs)
-        with self._substitution.hidden():
-            output = _run_decomposed(operator, args, kwargs)
-            recording = self._get_or_record(operator, args, kwargs)
-        self._replay(recording.forward)
+        recording = self._get_or_record(operator, args, kwargs)
+        self._replay(recording.forward)  # first, since activation checkpointing may end its pass inside the call
         self.unpriced.update(recording.unpriced)
-        outputs = output if isinstance(output, tuple) else (output,)
-        self._substitution.price_backward(inputs, outputs, partial(self._replay, recording.backward))
-        return output
+        with self._substitution.hidden():
+            output = _run_decomposed(operator, _restride_gradients(args, recording.gradient_strides), kwargs)
+            first, *others = output if isinstance(output, tuple) else (output,)
+            first = _restride(recording.strides, first)
+        self._substitution.price_backward(inputs, (first, *others), partial(self._replay, recording.backward))
+        return (first, *others) if others else first
 
     def _get_or_record(self, operator: Any, args: tuple, kwargs: dict[str, Any]) -> _Recording:
         has_gradients = torch.is_grad_enabled()
-        key = id(self._roofline), operator, has_gradients, _describe_argument(args), *kwargs.items()
+        is_recomputing = torch._C._current_graph_task_id() != -1
+        key = id(self._roofline), operator, has_gradients, is_recomputing, _describe_argument(args), *kwargs.items()
         if key not in self._recordings:
             if len(self._recordings) == KEPT_CALLS:
                 self._recordings.clear()
+            roofline = _launch_as_in_backward(self._roofline) if is_recomputing else self._roofline
             with ThreadPoolExecutor(1) as pool:  # a new thread has none of the rank's modes, hooks and autocast
-                recording = pool.submit(_record_call, self._roofline, operator, args, kwargs, has_gradients)
+                recording = pool.submit(_record_call, roofline, operator, args, kwargs, has_gradients)
             self._recordings[key] = recording.result()
         return self._recordings[key]
 
@@ -131,6 +142,21 @@ def _run_decomposed(operator: Any, args: tuple, kwargs: dict[str, Any]) -> Any:
     return operator._op_dk(torch.DispatchKey.CompositeImplicitAutograd, *args, **kwargs)
 
 
+def _restride(strides: tuple[int, ...], tensor: Tensor) -> Tensor:
+    if tensor.stride() == strides or 0 in strides:
+        return tensor
+    return tensor.new_empty_strided(tensor.shape, strides).copy_(tensor)
+
+
+def _restride_gradients(args: tuple, strides_by_position: dict[int, tuple[int, ...]]) -> tuple:
+    """Return the arguments with aliases of some tensors, whose gradients get these strides."""
+    arguments = list(args)
+    for position, strides in strides_by_position.items():
+        arguments[position] = _aten.alias.default(args[position])
+        arguments[position].register_hook(partial(_restride, strides))
+    return tuple(arguments)
+
+
 def _describe_argument(value: Any) -> Hashable:
     """Return all of an argument that the operators of a call can depend on."""
     if isinstance(value, list | tuple):
@@ -142,30 +168,41 @@ def _describe_argument(value: Any) -> Hashable:
     return value.shape, value.stride(), value.dtype, value.requires_grad
 
 
+def _launch_as_in_backward(roofline: Roofline) -> Roofline:
+    """Return the device with the overhead of a backward pass for all its operators."""
+    overhead_s = roofline.operator_overhead_s + roofline.backward_overhead_s
+    return replace(roofline, operator_overhead_s=overhead_s, backward_overhead_s=0.0)
+
+
 def _record_call(roofline: Roofline, operator: Any, args: tuple, kwargs: dict, has_gradients: bool) -> _Recording:
     """Return the charges of a call, and of the backward pass from its first result, with fake tensors of the CPU."""
     charges: list[tuple[float, float]] = []
     meter = roofline.watch(lambda *seconds: charges.append(seconds), read=lambda: None, free=lambda: False)
     assert isinstance(meter, Meter)
     meter.last_pass = _LATE_PASS
+    if isinstance(meter, GpuMeter):
+        meter.has_values = True
     with FakeTensorMode(allow_non_fake_inputs=True), torch.set_grad_enabled(has_gradients):
         fake_args = tree_map_only(Tensor, _make_fake, args)
         with meter:
             output = operator(*fake_args, **kwargs)
         num_forward = len(charges)
         first = output[0] if isinstance(output, tuple) else output
+        leaves = [tensor for tensor in tensors(fake_args).values() if tensor.requires_grad]
+        gradients: dict[int, Tensor | None] = {}  # by the id of the leaf
         if first.grad_fn is not None:
-            gradient = torch.empty_like(first)
+            seed = torch.empty_like(first)
             with meter:
-                torch.autograd.grad(first, _list_leaves(fake_args), gradient, allow_unused=True)
-    return _Recording(charges[:num_forward], charges[num_forward:], meter.unpriced)
+                results = torch.autograd.grad(first, leaves, seed, allow_unused=True)
+            gradients = dict(zip(map(id, leaves), results, strict=True))
+    gradient_strides = {}
+    for position, argument in enumerate(fake_args):
+        if (gradient := gradients.get(id(argument))) is not None:
+            gradient_strides[position] = gradient.stride()
+    return _Recording(charges[:num_forward], charges[num_forward:], meter.unpriced, first.stride(), gradient_strides)
 
 
 def _make_fake(tensor: Tensor) -> Tensor:
     if tensor.is_cpu:
         return tensor
     return torch.empty_strided(tensor.shape, tensor.stride(), dtype=tensor.dtype, requires_grad=tensor.requires_grad)
-
-
-def _list_leaves(args: tuple) -> list[Tensor]:
-    return [tensor for tensor in tensors(args).values() if tensor.requires_grad]
