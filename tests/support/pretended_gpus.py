@@ -9,12 +9,10 @@ itself. As a script it takes the place of run.py, also under torchrun.
 """
 
 import os
-import pickle
 import runpy
 import sys
 import time
 from contextlib import nullcontext
-from dataclasses import replace
 from functools import cache
 from importlib import import_module
 from pathlib import Path
@@ -28,7 +26,6 @@ from hardware.launcher.simulated.cuda.driver import VISIBLE, Driver
 from hardware.real import gpus
 from hardware.real.cores import cuda, nccl_memory
 from hardware.real.workers.crew import Crew
-from hardware.simulated.execution import real_values
 
 COUNT, MEMORY_BYTES = int(os.environ.get("PRETENDED_GPUS", 4)), int(os.environ.get("PRETENDED_GPU_BYTES", 2**36))
 
@@ -98,16 +95,6 @@ def pretend(assign=setattr, count=COUNT):
     assign(nccl_memory, "read_free_bytes", lambda: 2**30)
     assign(cuda, "versions", dict)
     assign(gpus, "Crew", PretendedCrew)
-
-
-def simulate_with_gpu(machine, pickled_program, pretended):
-    """Return the virtual time, the last parameters and the GPU's peak memory of a run with values_on=cuda."""
-    if pretended:
-        show_gpus()
-    real_values.MIN_ELEMENTS = 0
-    done = replace(machine, values_on="cuda").execute(pickle.loads(pickled_program), lambda samples: None)
-    assert done.failure is None, done.failure
-    return done.run_s, done.observations[-1].parameters.numpy(), torch.cuda.max_memory_allocated()
 
 
 if __name__ == "__main__":

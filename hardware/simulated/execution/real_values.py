@@ -5,6 +5,7 @@ All ranks share that GPU and its default stream, so values are computed in the o
 """
 
 import ctypes
+import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -65,8 +66,14 @@ class RealValues:
             yield
             return
         torch.cuda.init()  # the ranks' random streams include the GPU's generator only from now on
-        with replace_composites(), keep_default_stream(is_rank):
-            yield
+        gc.collect()  # the replicas of an earlier run may be in cycles of references, and still take the GPU's memory
+        was_deterministic = torch.backends.cudnn.deterministic
+        torch.backends.cudnn.deterministic = True  # so that a command gives the same numbers again
+        try:
+            with replace_composites(), keep_default_stream(is_rank):
+                yield
+        finally:
+            torch.backends.cudnn.deterministic = was_deterministic
 
     @contextmanager
     def used(self) -> Iterator[None]:

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import cache, partial
 from typing import Any
 
@@ -33,6 +33,8 @@ def train(hardware: Description, program: Program, progress: Callable[[int], Non
     """Run a program that computes real values; see `Hardware.execute`."""
     values = RealValues(hardware.values_on)
     with switched(hardware.tf32), values.opened():
+        if values.is_on_gpu:  # all ranks share one copy of the data that the problem keeps on its device
+            program = replace(program, problem=program.problem.to(values.device))
         repeats = Repeats(hardware.devices)
         begin_s = time.perf_counter()
         # After a restart, the machine's slowdowns and link changes go on from the time that has been spent.

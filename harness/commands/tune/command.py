@@ -187,8 +187,10 @@ def _run_study(
 
     on_gpu = any(needs_devices(row.case.config()) for row in rows if not row.case.is_real)
     of_launcher, num_jobs = pool.read_hydra_settings(list(filter(of_hydra, options.settings)))
+    # A trial on the GPU may need all its memory, so such trials run one after the other.
+    num_processes = 1 if cluster or on_gpu else options.jobs or num_jobs or count_usable_cores()
     with (
-        pool.processes(1 if cluster else options.jobs or num_jobs or count_usable_cores(), on_gpu) as local_pool,
+        pool.processes(num_processes) as local_pool,
         progress.phase("tuning", None, "expected trials", "") as update,
     ):
 

@@ -38,15 +38,13 @@ def here(trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
 
 
 @contextmanager
-def processes(count: int, needs_devices: bool = False) -> Iterator[Pool]:
+def processes(count: int) -> Iterator[Pool]:
     """Yield a pool whose processes start when they get their first trial, and end with the block."""
     if count == 1:
         yield here
         return
     cores = choose_job_cpus(count)
-    with ProcessPool(
-        _run_on_one_thread, cores=cores, context=start_job_server(), death_message=_DIED, needs_devices=needs_devices
-    ) as pool:
+    with ProcessPool(_run_on_one_thread, cores=cores, context=start_job_server(), death_message=_DIED) as pool:
         yield pool.run_unordered
 
 

@@ -6,6 +6,7 @@ torchrun and srun it covers rank 0's host, with the ranks that the launcher has 
 
 from harness.environment import limits
 from harness.errors import UserError
+from harness.runner.checks.simulation_on_gpu import simulates_on_gpu
 from harness.runner.setup import Setup
 
 _EVALUATED = 3  # the most copies of a small model that snapshots and their evaluation need
@@ -68,4 +69,4 @@ def _count_model_copies(setup: Setup) -> int:
 
 
 def _is_on_gpus(setup: Setup) -> bool:
-    return setup.hardware.kind == "real" and setup.hardware.device_per_rank
+    return (setup.hardware.kind == "real" and setup.hardware.device_per_rank) or simulates_on_gpu(setup)

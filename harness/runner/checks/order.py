@@ -19,6 +19,7 @@ from harness.runner.checks import (
     replay,
     schedule,
     settings,
+    simulation_on_gpu,
     sizes,
     streams,
     workers,
@@ -59,6 +60,7 @@ CHECKS: tuple[Check, ...] = (
     schedule.check_scheduler,
     schedule.warn_about_vanished_rate,
     kernels.fall_back_to_autograd,
+    simulation_on_gpu.keep_host_work_on_cpu,
     # These see the run as it will be executed.
     hardware.check_compute_model,
     algorithm.check_evaluation_place,
@@ -83,4 +85,5 @@ CHECKS: tuple[Check, ...] = (
     hardware.warn_about_network,
     hardware.warn_about_named_servers,
     hardware.ask_hardware,
+    simulation_on_gpu.check_replicas_fit,
 )

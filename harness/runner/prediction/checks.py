@@ -19,6 +19,7 @@ from harness.runner.checks import (
     order,
     schedule,
     settings,
+    simulation_on_gpu,
     sizes,
     streams,
 )
@@ -175,6 +176,7 @@ _REPLACEMENTS: dict[Check, list[Check]] = {
     absences.check_absences: [refuse_absences],
     streams.check_division: [],
     model.check_model: [check_model],
+    simulation_on_gpu.check_replicas_fit: [],
     settings.note_compiling: [check_symmetry, warn_about_memory],  # the summary says what a real run compiles
 }
 CHECKS = (*replace_entries(order.CHECKS, _REPLACEMENTS), drop_baseline)

@@ -12,13 +12,15 @@ from dataclasses import replace
 from functools import cache, cached_property, partial
 
 from omegaconf import DictConfig, OmegaConf
+from torch.utils.flop_counter import FlopCounterMode
 
 from hardware.simulated.machine import Simulated
 from harness.budget import Budget
 from harness.core.checkpoints.attempt import Checkpointing
 from harness.core.checkpoints.faults import Faults
 from harness.environment.hidden import scrubbed
-from harness.errors import UserError
+from harness.errors import UserError, guard_optional_check
+from harness.problems.dry_runs import dry_run_model, first_samples
 from harness.runner.baselines.size import FEW_OBSERVATIONS, Pace, TooLong
 from harness.runner.baselines.trials import run_and_score, try_setup
 from harness.runner.check import check_setup
@@ -39,6 +41,7 @@ CLUSTER = ("sim_ethernet", "fixed")
 DETAILED_CLUSTER = ("sim_ethernet", "cascade_lake_core")
 SHARED_MEMORY = ("sim_cpu", "cascade_lake_core")
 RESOLUTION = 0.1  # the `target.resolution` of trials
+MOST_CPU_FLOPS = 2e10  # of one worker's step, which then takes a core about half a second
 
 
 class NoTrials(Exception):
@@ -96,8 +99,9 @@ class Trials:
         """The setup on each machine that may run trials, in the order in which they are tried."""
         setup = _drop_events(self.setup)
         hardware = setup.hardware
-        machines = [] if setup.problem.is_large else _check_simulation(setup)
         uses_gpu = hardware.values_on == "cuda" if isinstance(hardware, Simulated) else hardware.has_gpus
+        needs_own = setup.problem.is_large or (uses_gpu and _count_step_flops(setup) > MOST_CPU_FLOPS)
+        machines = [] if needs_own else _check_simulation(setup)
         if (uses_gpu or not machines) and not hardware.joins_world:  # a launcher's ranks run only one program
             machines.append(setup)
         return machines
@@ -158,6 +162,16 @@ def _run_trial(machine: Setup, trial: Trial, watch: Callable[[int], None]) -> Re
         return try_setup(setup, trial.seed, trial.stop_epochs, watch)
     except Exception as error:
         return Result(error=scrubbed(str(error)), is_refused=True, has_crashed=True)
+
+
+def _count_step_flops(setup: Setup) -> float:
+    """Return about the flops of one worker's step, from a forward pass over a few samples; 0 if that pass fails."""
+    problem = setup.problem
+    with guard_optional_check(), dry_run_model(problem) as model, FlopCounterMode(display=False) as counter:
+        samples = first_samples(problem)
+        problem.loss(model, samples)
+        return 3 * counter.get_total_flops() / len(samples) * setup.algorithm.count_batch_samples(problem)
+    return 0.0
 
 
 def _check_simulation(setup: Setup) -> list[Setup]:

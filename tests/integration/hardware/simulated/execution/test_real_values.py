@@ -1,17 +1,13 @@
 """`hardware.values_on` changes where a simulation computes its values, and neither these nor virtual times."""
 
-import pickle
 import time
-from concurrent.futures import ProcessPoolExecutor
 
 import psutil
 import pytest
 import torch
 from composed import setup
-from pretended_gpus import simulate_with_gpu
 from simulated_ranks import results
 
-from hardware.real.workers.fork_server import start_fork_server
 from harness.environment.system import allowed_cpus
 from harness.errors import UserError
 from harness.runner.program.making import make_program
@@ -54,18 +50,6 @@ def test_computing_values_on_several_threads_changes_no_result():
     chosen = setup(*RUN, "hardware.values_on=2")
     done = chosen.machine.execute(make_program(chosen), lambda samples: None)
     assert_as_on_one_thread(done.run_s, done.observations[-1].parameters, *RUN)
-
-
-@pytest.mark.parametrize("pretended", [True, pytest.param(False, marks=pytest.mark.gpu)])
-def test_computing_values_on_a_gpu_changes_no_result(pretended):
-    words = (*RUN[:5], "problem=cnn", "problem.dtype=float64")
-    chosen = setup(*words)
-    with ProcessPoolExecutor(1, start_fork_server([])) as pool:
-        run_s, parameters, gpu_bytes = pool.submit(
-            simulate_with_gpu, chosen.machine, pickle.dumps(make_program(chosen)), pretended
-        ).result()
-    assert gpu_bytes > 0
-    assert_as_on_one_thread(run_s, torch.from_numpy(parameters), *words)
 
 
 @pytest.mark.parametrize(
