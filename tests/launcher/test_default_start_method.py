@@ -41,6 +41,7 @@ REFUSED = {
 ACCEPTED = {
     "shared objects": "load(Rows([mp.Value('i'), mp.Queue(), mp.Event(), mp.Pipe()]))",
     "replaced functions": "load(Rows([time.time, time.sleep, dist.barrier, torch.cuda.synchronize]))",
+    "torch's seeding": "load(Rows(), worker_init_fn=torch.manual_seed)",
     "fork for the loader": "load(Rows(lambda: 0), multiprocessing_context='fork')",
     "fork unless set": "mp.get_start_method() == 'fork' or mp.set_start_method('fork', True); train(0)",
     "forked ranks": "mp.start_processes(train, start_method='fork')",
@@ -60,3 +61,17 @@ def test_what_python_accepts_is_forked_and_timed(launch, name):
     done = launch(HEAD + ACCEPTED[name], FLAGS)
     assert done.status == 0 and done.lines[-1].endswith("16.0 False")
     assert "not timed" not in done.words and "leaked" not in done.words
+
+
+def test_a_list_of_samples_is_pickled_once_for_all_workers_and_epochs(launch):
+    script = """
+import torch
+class Sample:
+    def __reduce__(self):
+        print("pickled")
+        return Sample, ()
+loader = torch.utils.data.DataLoader([Sample()], num_workers=2, collate_fn=len)
+print([list(loader) for _ in range(2)])
+"""
+    done = launch(script, FLAGS)
+    assert [line.split("] ", 1)[-1] for line in done.lines] == ["pickled", "[[1], [1]]"]

@@ -19,15 +19,16 @@ from weakref import WeakValueDictionary
 
 import numpy as np
 import torch
-from torch.utils.data import Dataset
+from torch.utils.data import DataLoader, Dataset
 
 from harness.environment.patching import patch
 from twinclock_imports.users_modules import is_ours
 
 _KEEPS_FILES = SimpleNamespace(duplicate_for_child=int, DupFd=int)  # stands in for a `Popen` while pipes are pickled
 _NOWHERE = SimpleNamespace(write=lambda data: None)
-_makes_unnamed_locks = ContextVar("makes_unnamed_locks", default=False)
-_pickled_datasets = WeakValueDictionary[int, Dataset]()  # by id; a large one would slow the start of every epoch
+_starting_loader = ContextVar[DataLoader | None]("starting_loader", default=None)
+# These have passed a trial, by id. Large data would otherwise slow the start of every worker in every epoch.
+_passed = WeakValueDictionary[int, Dataset | DataLoader]()
 
 
 def fork_by_default() -> None:
@@ -45,9 +46,12 @@ def fork_in_child() -> None:
 
 
 @contextmanager
-def make_unnamed_locks() -> Iterator[None]:
-    """Make locks that only forks can share in this block. A named one would stay in /dev/shm if its rank is killed."""
-    with _makes_unnamed_locks.set(True):
+def start_workers_of(loader: DataLoader) -> Iterator[None]:
+    """Let a loader start its workers in this block. Only its very first worker is pickled, since all are alike.
+
+    Its locks have no names, so only forks can share them. A named one would stay in /dev/shm if its rank is killed.
+    """
+    with _starting_loader.set(loader):
         yield
 
 
@@ -56,7 +60,11 @@ class _Process(BaseProcess):
 
     @staticmethod
     def _Popen(process: BaseProcess) -> Any:
-        _try_pickling(process)
+        loader = _starting_loader.get()
+        if id(loader) not in _passed:
+            _try_pickling(process)
+        if loader is not None:
+            _passed[id(loader)] = loader
         return context.ForkProcess._Popen(process)
 
 
@@ -64,7 +72,7 @@ class _ForkingContext(context.BaseContext):
     Process = _Process
 
     def get_context(self, method: str | None = None) -> Any:  # each new lock asks this for its context
-        return super().get_context(method or ("fork" if _makes_unnamed_locks.get() else None))
+        return super().get_context(method or (None if _starting_loader.get() is None else "fork"))
 
 
 def _try_pickling(process: BaseProcess) -> None:
@@ -75,7 +83,7 @@ def _try_pickling(process: BaseProcess) -> None:
         pickler.dump(process)
     finally:
         context.set_spawning_popen(None)
-    _pickled_datasets.update(pickler.datasets)
+    _passed.update(pickler.datasets)
 
 
 class _TrialPickler(reduction.ForkingPickler):
@@ -101,7 +109,9 @@ def _needs_no_trial(value: Any) -> bool:
         return value.is_leaf or not value.requires_grad  # torch refuses any other
     if issubclass(kind, np.ndarray):
         return not value.dtype.hasobject
-    if issubclass(kind, torch.UntypedStorage | torch.TypedStorage | SemLock) or id(value) in _pickled_datasets:
+    if issubclass(kind, torch.UntypedStorage | torch.TypedStorage | SemLock) or id(value) in _passed:
+        return True
+    if value is torch.manual_seed:  # importing Dynamo, which a real run may not have done yet, makes it unpicklable
         return True
     if kind is FunctionType:
         return is_ours(str(value.__globals__.get("__name__")))

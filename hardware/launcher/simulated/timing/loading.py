@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from hardware.launcher.simulated.ranks.engine import RankEngine, in_main_thread
-from hardware.launcher.simulated.timing.default_start import make_unnamed_locks
+from hardware.launcher.simulated.timing.default_start import start_workers_of
 from hardware.launcher.simulated.timing.notes import note
 from harness.environment import torch_private
 from harness.environment.dispatch_mode import DispatchMode
@@ -163,7 +163,7 @@ class Loading:
     def _start_workers(self, init: Callable, loop: Any, loader: Any) -> None:
         self._is_starting = in_main_thread()
         try:
-            with make_unnamed_locks():
+            with start_workers_of(loader):
                 init(loop, loader)
         finally:
             self._is_starting = False
