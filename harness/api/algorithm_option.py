@@ -178,7 +178,7 @@ def _find_group(cls: type, field: Field, usual_option: dict[str, Any]) -> tuple[
     """Return a field's entry in a defaults list, such as ("optimizer@outer", "sgd"); ("", "") if it has no group."""
     hint = hints_of(cls)[field.name]
     name = field.name
-    kind = getattr(hint, "__name__", "")
+    kind = getattr(hint, "__name__", "") if is_dataclass(hint) else ""  # a user's enum may be named `Schedule` too
     if hint is Any:  # only type checkers may have imported the part's class, so its name has to do
         kind = getattr(field.type, "__forward_arg__", field.type)
     if not is_dataclass(hint) and kind not in PARTS:

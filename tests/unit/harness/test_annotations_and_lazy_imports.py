@@ -72,6 +72,23 @@ def test_settings_of_undefined_types_keep_their_values_and_the_others_their_rule
     assert "optimizer@outer: sgd" in (write_option(module.Outer, tmp_path, None) / "algorithm/Outer.yaml").read_text()
 
 
+def test_a_users_type_that_is_named_like_a_part_stays_a_plain_setting(load, tmp_path):
+    module = load("""
+import dataclasses, enum, typing, twinclock
+Schedule = enum.Enum("Schedule", "COSINE LINEAR")
+type Mixing = typing.Literal["ring", "star"]
+
+@dataclasses.dataclass(frozen=True)
+class Mine(twinclock.Algorithm):
+    synchronous = True
+    decay: Schedule = Schedule.COSINE
+    graph: Mixing = "star"
+    def train(self, worker, problem): ...
+""")
+    option = OmegaConf.load(write_option(module.Mine, tmp_path, None) / "algorithm/Mine.yaml")
+    assert (option.defaults, option.decay, option.graph) == (["_self_"], "COSINE", "star")
+
+
 @pytest.mark.parametrize("statement", DRAWS)
 def test_a_generator_of_another_module_is_found(load, statement):
     module = load(f"""{statement}
