@@ -1,7 +1,7 @@
 """Adapts cloudpickle to what Python evaluates only on demand: lazy imports, annotations and type aliases."""
 
 from annotationlib import Format, ForwardRef, call_evaluate_function, get_annotations  # noqa: TID251
-from functools import partial
+from functools import cached_property, partial
 from types import FunctionType, LazyImportType
 from typing import Any, TypeAliasType, TypeVar
 
@@ -13,11 +13,19 @@ from harness.state.lazy_names import read_globals
 class ScriptPickler(cloudpickle.Pickler):
     """Writes the functions and classes of a script, whatever their annotations name and however they import."""
 
+    @cached_property
+    def _aliases(self) -> set[TypeAliasType]:
+        """The type aliases that it has begun to write."""
+        return set()
+
     def reducer_override(self, obj: Any) -> Any:
         """Return how to rebuild a part of an annotation or a failed import. Other objects are left to cloudpickle."""
         if isinstance(obj, ForwardRef):  # it refers to the namespace of its class, which is being pickled
             return ForwardRef, (obj.__forward_arg__,)
         if isinstance(obj, TypeAliasType) and obj.__module__ == "__main__":  # other processes cannot import it
+            if obj in self._aliases:  # a finished one is not reduced again, so this alias contains itself
+                return ForwardRef, (obj.__name__,)
+            self._aliases.add(obj)
             value = call_evaluate_function(obj.evaluate_value, Format.FORWARDREF)
             return partial(TypeAliasType, type_params=obj.__type_params__), (obj.__name__, value)
         if isinstance(obj, TypeVar) and not _can_evaluate(obj, "__bound__", "__constraints__"):

@@ -12,6 +12,7 @@ SCRIPTS = {
     "undefined name": "def double(x: Tensor) -> Tensor: return 2 * x",
     "type alias": "type Pair[T] = tuple[T, T]\ndef double(x: Pair[int]): return 2 * x",
     "type alias of an undefined name": "type Pair = tuple[Tensor, int]\ndef double(x: Pair): return 2 * x",
+    "recursive type alias": "type Tree = list[Tree] | int\ndef double(x: Tree): return 2 * x",
     "undefined bound": "def double[T: Tensor](x: T) -> T: return 2 * x",
     "undefined attribute": "import math\ndef double(x: math.Tensor): return 2 * x",
     "lazy module": "lazy import operator as op\ndef double(x): return op.mul(2, x)",
