@@ -75,3 +75,17 @@ print([list(loader) for _ in range(2)])
 """
     done = launch(script, FLAGS)
     assert [line.split("] ", 1)[-1] for line in done.lines] == ["pickled", "[[1], [1]]"]
+
+
+def test_the_pool_of_hugging_faces_datasets_ends(launch):  # it polls until the clock has moved
+    pytest.importorskip("multiprocess")
+    script = """
+import multiprocess
+if __name__ == "__main__":
+    with multiprocess.Pool(1) as pool:
+        print(pool.map(abs, [-7]))
+        pool.close()
+        pool.join()
+"""
+    done = launch(script, FLAGS)
+    assert done.status == 0 and done.lines[-1].endswith("[7]")

@@ -39,6 +39,7 @@ _CLOCKS = (  # prefixes of paths, and whether their code reads virtual time; the
     (os.path.join(_TORCH, "utils", ""), True),
     (logging.__file__, True),
     *[(folder, False) for folder in find_package("wandb")],  # sleeps while it waits for its own process
+    *[(folder, False) for folder in find_package("multiprocess")],  # the copy of `multiprocessing` that `datasets` uses
 )
 
 
