@@ -32,10 +32,10 @@ def read_globals(function: FunctionType) -> list[Any]:
 def read_name(namespace: dict[str, Any], name: str) -> Any:
     """Return a module's global, or None. A lazy import is carried out, as at the name's first use.
 
-    If that import fails, the placeholder stays and is returned, since the code may never reach the name.
+    If that import fails or exits, the placeholder stays and is returned, since the code may never reach the name.
     """
     if type(namespace.get(name)) is LazyImportType:
-        with suppress(Exception):
+        with suppress(Exception, SystemExit):
             namespace[name] = namespace[name].resolve()
     return namespace.get(name)
 
@@ -63,5 +63,5 @@ def _import_submodules(package: Any, names: Sequence[str]) -> None:
         return
     for name in names:
         if f"{vars(package).get('__name__')}.{name}" in sys.lazy_modules:
-            with suppress(Exception):
+            with suppress(Exception, SystemExit):
                 _import_submodules(getattr(package, name), [other for other in names if other != name])

@@ -108,3 +108,9 @@ class Noisy:
 )
 def test_the_launcher_follows_lazy_imports(load, text):
     assert may_read_node(load(f"{text}\ndef train(rank): read()").train, ())
+
+
+def test_a_lazy_module_that_exits_does_not_end_a_run_that_never_needs_it(load, tmp_path):
+    (tmp_path / "viewer.py").write_text("raise SystemExit('install a viewer')")
+    module = load("lazy import viewer\nclass Rows:\n    def show(self): viewer.show(self)")
+    assert generators_in_use(module.Rows(), list) == []
