@@ -4,6 +4,7 @@ import math
 
 import torch
 
+from harness.core.declarations.deferred import may_defer
 from harness.core.program.program import Program
 from harness.core.worker.observing.shards import Observed, local_values
 
@@ -33,11 +34,12 @@ class FiniteCheck:
     def is_finite(self, model: Observed | None) -> bool:
         """Return whether all parameters are finite.
 
-        On an accelerator the check does not synchronize: it reads the sum that an earlier check has computed.
+        On an accelerator the check does not synchronize: it reads the sum that an earlier check has computed. A
+        simulated rank does wait, since the step at which its run ends must not depend on the speed of a real GPU.
         """
         flat = local_values(model)
         if self._sum is None:
             self._sum = torch.zeros((), dtype=torch.float64, pin_memory=flat.is_cuda)
-        self._sum.copy_(flat.sum(), non_blocking=True)
+        self._sum.copy_(flat.sum(), non_blocking=may_defer())
         # The sum of finite large numbers may overflow.
         return math.isfinite(self._sum.item()) or bool(torch.isfinite(flat).all())
