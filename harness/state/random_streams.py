@@ -54,8 +54,10 @@ class GeneratorStates(NamedTuple):
                 random.setstate(self.python)
 
     def have_advanced(self) -> bool:
-        """Return whether a generator of the host has been used since these states were copied."""
+        """Return whether a generator has been used since these states were copied."""
         now = self.now()
+        if self.cuda is not None and now.cuda is not None and not torch.equal(now.cuda, self.cuda):
+            return True
         return not torch.equal(now.cpu, self.cpu) or (now.numpy, now.python) != (self.numpy, self.python)
 
 

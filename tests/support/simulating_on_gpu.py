@@ -8,6 +8,15 @@ import pretended_gpus
 import torch
 from composed import checked, execution
 
+from algorithms.parts.combining.rules import Combining
+
+
+class NoisyMean(Combining):
+    is_elementwise = True
+
+    def combine(self, updates, weights):
+        return updates.mean(dim=0) + torch.randn_like(updates[0])
+
 
 class Trained(NamedTuple):
     run_s: float

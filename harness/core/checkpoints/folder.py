@@ -66,6 +66,11 @@ class Checkpoint:
     format: int = FORMAT
     part_states: dict[str, bool] | None = field(default=None, hash=False)
 
+    @property
+    def is_from_cpu(self) -> bool:
+        """Whether the ranks had their tensors on the CPU. Format 1 does not tell, and is taken to be from there."""
+        return self.layout is None or self.layout.endswith(" on cpu")
+
     def has_layout(self, layout: str, device: str = "") -> bool:
         """Return whether ranks in this `Program.layout` saved the checkpoint, on this type of device if one is given.
 

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
+from hardware.simulated.machine import Simulated
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError, require
 from harness.problems.sample_sketch import has_other_samples
@@ -19,8 +20,10 @@ from harness.records.changed_files import ChangedFile
 from harness.records.manifest import RunInfo
 from harness.records.record import KEPT_BASELINES, Record
 from harness.runner.input_files import READ_ONCE, name_files
+from harness.runner.program.stream_division import is_divided
 from harness.runner.resume.rules import Resume, format_changes
 from harness.runner.setup import Setup
+from harness.sampling.policies import Partitioned
 from harness.settings.defaults import RESUMING
 from harness.settings.folders import shown
 from harness.state.weights import set_weights_aside
@@ -81,6 +84,23 @@ def prepare_resume(
     if identity.changes and setup.settings.baseline != "none":
         notes.append("there is no speedup, since a resume has changed the run's settings or files")
     return identity, notes
+
+
+def keep_state_on_cpu(setup: Setup, record: Record) -> tuple[Setup, list[str]]:
+    """Let a simulation go on without the GPU if its checkpoint cannot move there. Return the setup, and notes.
+
+    A checkpoint of the CPU does not tell which tensors of a rank's own state would belong on a GPU. So only a run that
+    may change its layout can move. Call this after `prepare_resume`.
+    """
+    start = CheckpointFolder(record.directory).latest()
+    hardware = setup.hardware
+    if not (isinstance(hardware, Simulated) and hardware.values_on == "cuda" and start and start.is_from_cpu):
+        return setup, []
+    shares_data = isinstance(setup.data.at_hand(), Partitioned) and not is_divided(setup)
+    if setup.algorithm.reshards and shares_data and not start.unmovable and start.format != 1:
+        return setup, []
+    note = "hardware.values_on=cuda has no effect, since the checkpoint has each rank's own state on the CPU"
+    return replace(setup, hardware=replace(hardware, values_on=1)), [f"{note}: a number of threads may help"]
 
 
 def _go_back(resume: Resume) -> list[str]:

@@ -28,7 +28,7 @@ from harness.runner.defaults.notes import join_default_notes
 from harness.runner.identity import describe_run
 from harness.runner.resume.earlier_run import Earlier, choose_action, identify_command, reenter_earlier_folder
 from harness.runner.resume.lock import FolderInUse, lock_folder
-from harness.runner.resume.preparation import describe_changed_files, prepare_resume
+from harness.runner.resume.preparation import describe_changed_files, keep_state_on_cpu, prepare_resume
 from harness.runner.resume.stored_settings import restore_settings
 from harness.runner.resume.unused_folder import delete_run_folder
 from harness.runner.setup import Setup
@@ -132,7 +132,8 @@ class RunFolder:
             changed_files = earlier.list_changed_files()
             resumed, changes = prepare_resume(setup, replace(info, config=settings), earlier, changed_files)
             info = replace(resumed, config=info.config)
-            notes = [*notes, *self._notes, *changes, *earlier.notes()]
+            setup, device_notes = keep_state_on_cpu(setup, earlier)
+            notes = [*notes, *self._notes, *changes, *device_notes, *earlier.notes()]
         elif self._command.is_repeated:
             notes = [*notes, "the job has restarted, but this command has not begun a run in it: a new run begins"]
         if info.changes:  # no baseline has changed its settings in mid-run

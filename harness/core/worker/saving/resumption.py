@@ -59,7 +59,9 @@ class Resumption:
         self._file_time = file_time
         self._layout = describe_layout(place, program)
         layout = program.layout(place.num_workers)
-        self.is_moved = start.layout is not None and not start.has_layout(layout, place.device.type)
+        # A simulation on the CPU goes on where one on a GPU has stopped, since all tensors are then loaded to the CPU.
+        device = "" if place.clock.kind == "virtual" and place.device.type == "cpu" else place.device.type
+        self.is_moved = start.layout is not None and not start.has_layout(layout, device)
 
     def has_saved(self, name: str) -> bool:
         """Return whether the checkpoint has an unrestored object of this name. It is always True in another layout."""

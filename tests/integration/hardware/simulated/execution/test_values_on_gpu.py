@@ -17,6 +17,7 @@ from safetensors.torch import load_file
 from hardware.real.workers.fork_server import start_fork_server
 from harness.errors import UserError
 
+ON_CPU = "hardware.values_on=1"
 ON_GPU = "hardware.values_on=cuda"
 OWN = (
     "problem=custom +problem.model._target_=layers_of_gpus.model +problem.dataset._target_=layers_of_gpus.sequences "
@@ -113,11 +114,19 @@ def test_replicas_that_do_not_fit_are_refused_with_the_most_that_do(call):
         call(simulating_on_gpu.limit_memory, None)
 
 
-def run_command(kind, words, folder):
+@pytest.mark.slow
+def test_an_elementwise_rule_that_draws_on_the_gpu_is_refused(call):
+    """Each worker would add other noise, and the replicas would drift apart."""
+    words = f"{ATTENTION} algorithm=all_reduce algorithm.combining._target_=simulating_on_gpu.NoisyMean"
+    with pytest.raises(AssertionError, match="is elementwise and draws random numbers"):
+        call(simulating_on_gpu.train, f"{words} hardware=sim_dgx budget.steps=2 {ON_GPU}")
+
+
+def run_command(kind, words, folder, place=ON_GPU):
     support = Path(pretended_gpus.__file__).parent
     script = pretended_gpus.__file__ if kind == "pretended" else support.parents[1] / "run.py"
     (folder / "layers_of_gpus.py").write_text((support / "layers_of_gpus.py").read_text())
-    command = [sys.executable, script, *f"{words} {ON_GPU} baseline=none tracking=files".split()]
+    command = [sys.executable, script, *f"{words} {place} baseline=none tracking=files".split()]
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     return done.stdout + done.stderr
@@ -133,6 +142,20 @@ def test_a_resumed_run_draws_the_dropout_of_an_unbroken_one(kind, tmp_path):
     run_command(kind, f"{words} budget.epochs=2 hydra.run.dir=broken resume=auto", tmp_path)
     whole, resumed = (load_file(tmp_path / name / "model.safetensors") for name in ("whole", "broken"))
     torch.testing.assert_close(resumed, whole, rtol=0, atol=1e-12)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+def test_replicas_with_their_own_state_resume_with_another_values_on(kind, tmp_path):
+    """The last resume is also that of an earlier release, whose tensors were on the CPU with any `values_on`."""
+    words = f"{ATTENTION} algorithm=diloco algorithm.period=4 hardware=sim_dgx checkpoint.every_epochs=1"
+    run_command(kind, f"{words} budget.epochs=3 hydra.run.dir=whole", tmp_path, ON_CPU)
+    words += " checkpoint.keep=1 hydra.run.dir=broken resume=auto"
+    run_command(kind, f"{words} budget.epochs=1", tmp_path)
+    assert "resuming from epoch" in run_command(kind, f"{words} budget.epochs=2", tmp_path, ON_CPU)
+    assert "own state on the CPU" in run_command(kind, f"{words} budget.epochs=3", tmp_path)
+    whole, resumed = (load_file(tmp_path / name / "model.safetensors") for name in ("whole", "broken"))
+    torch.testing.assert_close(resumed, whole, rtol=0, atol=1e-9)
 
 
 @pytest.mark.slow
