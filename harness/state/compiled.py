@@ -6,6 +6,8 @@ pipelines and tensor plans see the model as its author has written it.
 
 from collections.abc import Callable, Iterable
 from fnmatch import fnmatchcase
+from functools import partial
+from itertools import count
 from typing import Any
 
 import torch
@@ -13,6 +15,7 @@ from torch import nn
 
 WRAPPED = "_orig_mod"  # the name of the module inside a wrapper
 _TABLES = [name for name, value in vars(nn.Module()).items() if isinstance(value, dict | set)]  # of hooks and members
+_part_numbers = count()
 
 
 class _CompiledCall:
@@ -68,14 +71,19 @@ def is_wrapper(module: object) -> bool:
     return any(kind.__name__ == "OptimizedModule" for kind in type(module).__mro__)
 
 
+def _is_removable(module: Any) -> bool:
+    """Return whether a module is a wrapper that compiles. That of `torch.compiler.disable` must stay."""
+    return is_wrapper(module) and type(module.dynamo_ctx).__name__ != "DisableContext"
+
+
 def has_wrappers(model: nn.Module) -> bool:
     """Return whether a model or one of its modules is a wrapper of `torch.compile`."""
-    return any(map(is_wrapper, model.modules()))
+    return any(map(_is_removable, model.modules()))
 
 
 def remove_wrappers_(model: Any) -> nn.Module:
     """Return the model without its wrappers. Their modules stay compiled, and take over their hooks."""
-    if is_wrapper(model):
+    if _is_removable(model):
         module = remove_wrappers_(model._orig_mod)
         for name in _TABLES:
             vars(module)[name].update(vars(model)[name])
@@ -118,7 +126,20 @@ def compile_parts_(parts: Iterable[nn.Sequential], model: nn.Module) -> None:
             for piece in [part] if inside.issuperset(part.parameters()) else part:
                 weights = set(piece.parameters())
                 if weights and weights <= inside and not is_compiled(piece):
-                    _compile_(piece, call.compile_function)
+                    _compile_(piece, partial(_compile_separately, call.compile_function))
+
+
+def _compile_separately(compile_function: Callable[[Callable], Callable], function: Callable) -> Callable:
+    """Compile a function through code of its own.
+
+    Torch keeps only eight graphs for a piece of code, and the parts of a model all have that of `nn.Sequential`.
+    """
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        return function(*args, **kwargs)
+
+    call.__code__ = call.__code__.replace(co_name=f"part_{next(_part_numbers)}")
+    return compile_function(call)
 
 
 def _compile_(module: nn.Module, compile_function: Callable[[Callable], Callable]) -> None:

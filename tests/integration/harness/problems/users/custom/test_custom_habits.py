@@ -18,7 +18,7 @@ from harness.problems.batch import packed
 from harness.problems.single_samples import count_least_samples
 from harness.records.model_names import KEY, WRAPPED, keep_model_names
 from harness.runner.program.making import make_program
-from harness.state.compiled import has_wrappers, is_compiled, remove_wrappers_
+from harness.state.compiled import compile_parts_, has_wrappers, is_compiled, remove_wrappers_
 
 CPU = torch.device("cpu")
 MICRO_BATCHES = "algorithm=ddp algorithm.accumulate=2"
@@ -191,3 +191,24 @@ def test_a_run_that_has_kept_the_wrappers_goes_on_with_their_names() -> None:
     assert "0.weight" in problem.traits.shapes
     resumed = keep_model_names(problem, {KEY: WRAPPED})
     assert "_orig_mod.0.weight" in resumed.traits.shapes and has_wrappers(resumed.build_model(CPU, 0))
+
+
+@pytest.mark.slow
+def test_a_module_that_must_not_be_compiled_stays_out_of_the_graphs() -> None:
+    graphs = []
+    layers = nn.Sequential(nn.Linear(2, 2), torch.compiler.disable(nn.Sigmoid()))
+    model = torch.compile(layers, backend=lambda graph, examples: graphs.append(graph.code) or graph)
+    remove_wrappers_(model)(torch.ones(2, 2))
+    assert not any("sigmoid" in code for code in graphs)
+
+
+@pytest.mark.slow
+def test_more_parts_are_compiled_than_torch_keeps_graphs_for_one_function() -> None:
+    layers = nn.Sequential(*[nn.Linear(width, width + 1) for width in range(2, 12)])
+    graphs = []
+    compiled = torch.compile(layers, backend=lambda graph, examples: graphs.append(graph) or graph, fullgraph=True)
+    parts = [nn.Sequential(layer) for layer in layers]
+    compile_parts_(parts, remove_wrappers_(compiled))
+    with torch.no_grad():
+        nn.Sequential(*parts)(torch.ones(2, 2))
+    assert len(graphs) == len(parts)
