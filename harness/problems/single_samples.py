@@ -44,6 +44,12 @@ def count_least_samples(problem: Problem) -> int:
     return problem.traits.min_batch_size if takes_one else 2
 
 
+def count_safe_samples(problem: Problem) -> int:
+    """Return the fewest samples that a warm-up may pass: two to a `collate_fn` that has not been tried on one."""
+    is_untried = problem._has_collate_fn and (try_single_sample.__name__,) not in get_dry_run_results(problem)
+    return 2 if is_untried else count_least_samples(problem)
+
+
 @cached_on_problem
 def can_collate_one(problem: Problem) -> bool:
     """Return whether a problem reads a batch of one sample, without an error and without an endless loop."""

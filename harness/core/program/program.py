@@ -22,6 +22,7 @@ from harness.core.program.in_flight import InFlight
 from harness.core.program.warm_up import ignore_users_errors, load_data, pass_of_one_layer, whole_pass
 from harness.environment.wandb_calls.routing import EARLY, send_calls_to
 from harness.problems.base import Problem
+from harness.problems.single_samples import count_safe_samples
 from harness.problems.streams.part import Division
 from harness.sampling.policies import DataPolicy
 from harness.state.random_streams import RankStreams, forked_generators
@@ -257,8 +258,7 @@ class Program:
         self.algorithm.releases_gil(self.problem)  # called for its side effect: it builds the native kernel, if any
         problem = self.problem
         is_split = self.algorithm.splits_model
-        least = 2 if problem._has_collate_fn else problem.traits.min_batch_size
-        batch = problem._pick_first(max(samples, least)).to(device)
+        batch = problem._pick_first(max(samples, count_safe_samples(problem))).to(device)
         # The warm-up must not advance the random generators, and its calls of wandb must not reach the run.
         with forked_generators(), send_calls_to(EARLY), ignore_users_errors(problem):
             if is_split and problem.is_large:

@@ -212,3 +212,13 @@ def test_more_parts_are_compiled_than_torch_keeps_graphs_for_one_function() -> N
     with torch.no_grad():
         nn.Sequential(*parts)(torch.ones(2, 2))
     assert len(graphs) == len(parts)
+
+
+def test_the_warm_up_of_single_samples_needs_no_memory_for_two() -> None:
+    sizes = []
+    model = habits.layers()
+    model.register_forward_pre_hook(lambda module, inputs: sizes.append(len(inputs[0])))
+    problem = problem_of(model, habits.points(), nn.CrossEntropyLoss(), collate_fn="torch.utils.data.default_collate")
+    program = make_program(checked(problem, "algorithm=all_reduce", "algorithm.batch_size=1")[0])
+    program.touch(CPU)
+    assert sizes[-1] == 1
