@@ -78,6 +78,7 @@ _OF_OLD_RUNS = (
     "_has_old_test_samples",
     "_only_warns_about_data",
     "_keeps_wrappers",
+    "_takes_first_scalar",
 )
 _OF_THE_RUN = ("_large_bytes", "_run_device", "has_test_target", *_OF_OLD_RUNS)
 _FINDINGS = (*_OF_THE_RUN, "model_facts", "traits", "loss_terms", "_dry_runs")  # the attributes that `findings` returns
@@ -114,6 +115,7 @@ class Problem(Component, ABC):
     _has_old_test_samples: ClassVar[bool] = False  # see records/curve_samples.py
     _only_warns_about_data: ClassVar[bool] = False  # whether the run began before 0.23, which refuses wrong data
     _keeps_wrappers: ClassVar[bool] = False  # see records/model_names.py
+    _takes_first_scalar: ClassVar[bool] = False  # see records/loss_choice.py
     _reads_whole_test_set: ClassVar[bool] = False  # see `_copy_for_summary`
     has_test_target: ClassVar[bool] = False  # whether the run's target is a metric of the test set
     counting = "auto"  # "always" counts labels even if no inspected sample ignores any (docs/reference/models.md)

@@ -14,7 +14,7 @@ from harness.core.checkpoints.folder import CheckpointFolder
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError
 from harness.problems.sample_sketch import describe_samples
-from harness.records import curve_samples, model_names, users_code
+from harness.records import curve_samples, loss_choice, model_names, users_code
 from harness.records.dependencies import WrittenFiles
 from harness.records.index import RunIndex
 from harness.records.manifest import RunInfo, manifest
@@ -189,7 +189,7 @@ def _describe_start(directory: Path, setup: Setup, info: RunInfo, notes: list[st
     entries = manifest(info, notes) | describe_mixed_loss(setup.problem) | describe_samples(setup.problem)
     if setup.settings.checkpoint.is_on:
         entries |= describe_resumable(setup, info.config, directory) | {curve_samples.KEY: curve_samples.FAIR}
-        entries[model_names.KEY] = model_names.PLAIN
+        entries |= {model_names.KEY: model_names.PLAIN, loss_choice.KEY: loss_choice.TOTAL}
         entries |= {"num_samples": setup.problem.num_samples, "step_samples": setup.update_samples}
     if setup.found_rates is not None:
         entries[SEARCHED] = vars(setup.found_rates)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from harness.records import curve_samples, mixed_loss, model_names
+from harness.records import curve_samples, loss_choice, mixed_loss, model_names
 from harness.records.migrations import formats, unrecorded_defaults
 from harness.records.migrations.formats import MANIFEST_FORMAT, Release, check_format, make_read_error, read_release
 from harness.records.migrations.names import rename_classes_
@@ -171,6 +171,12 @@ def _state_wrapped_names_(manifest: Manifest) -> None:
         manifest.setdefault(model_names.KEY, model_names.WRAPPED)
 
 
+def _state_first_scalar_(manifest: Manifest) -> None:
+    """State that a run with checkpoints has minimised its model's first scalar, in case that returns several."""
+    if "num_samples" in manifest:
+        manifest.setdefault(loss_choice.KEY, loss_choice.FIRST)
+
+
 def _count_hosts_(manifest: Manifest) -> None:
     """State the number of hosts, which the run has only listed at its end."""
     if hosts := manifest.get("facts", {}).get("hosts"):
@@ -214,4 +220,5 @@ STEPS: tuple[tuple[Release, Callable[[Manifest], None]], ...] = (
     ((0, 22), _state_first_test_samples_),
     ((0, 22), _hide_secrets_),
     ((0, 23), _state_wrapped_names_),
+    ((0, 23), _state_first_scalar_),
 )

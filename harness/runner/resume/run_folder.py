@@ -16,6 +16,7 @@ from harness.records.canonical import to_json
 from harness.records.curve_samples import keep_curve_samples
 from harness.records.file_system import check_file_system
 from harness.records.jobs import AUTO
+from harness.records.loss_choice import keep_loss_choice
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Summary
 from harness.records.migrations.formats import read_release
@@ -167,7 +168,7 @@ class RunFolder:
         setup, self._notes = restore_settings(self._config, setup, earlier)
         manifest = earlier.manifest()
         problem = keep_curve_samples(keep_definition(setup.problem, manifest), manifest)
-        problem = keep_model_names(problem, manifest)
+        problem = keep_model_names(keep_loss_choice(problem, manifest), manifest)
         if read_release(manifest) < (0, 23):
             problem = problem.with_findings({"_only_warns_about_data": True})
         return replace(setup, problem=problem)

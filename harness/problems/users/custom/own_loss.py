@@ -39,12 +39,12 @@ def call_with_targets(model: nn.Module, args: tuple, kwargs: dict[str, Any]) -> 
     return model(*args, **kwargs)
 
 
-def own_loss(model: nn.Module, args: tuple, kwargs: dict[str, Any], choices: Choices) -> tuple[Tensor, Any]:
+def own_loss(model: nn.Module, args: tuple, kwargs: dict[str, Any], choices: Choices | None) -> tuple[Tensor, Any]:
     """Return the loss that a model computes, and its other outputs.
 
     Args:
         choices: the problem's record of which scalar is the loss. The dry runs fill it, so that a step reads no graph.
-            Evaluation has none to read, and compiled code shows none.
+            Evaluation has none to read, and compiled code shows none. With None, the first scalar is the loss.
     """
     outputs = call_with_targets(model, args, kwargs)
     if isinstance(outputs, Tensor):
@@ -76,9 +76,9 @@ def _list_scalars(outputs: Any) -> Scalars:
     return {key: value for key, value in entries if isinstance(value, Tensor) and value.dim() == 0}
 
 
-def _pick_loss(scalars: Scalars, choices: Choices, call_again: Callable[[], Any]) -> Tensor | None:
+def _pick_loss(scalars: Scalars, choices: Choices | None, call_again: Callable[[], Any]) -> Tensor | None:
     """Return the loss among the scalars of a model's outputs; None if there are none."""
-    if len(scalars) < 2:
+    if len(scalars) < 2 or choices is None:
         return next(iter(scalars.values()), None)
     keys = tuple(scalars)
     if keys not in choices and not torch.is_grad_enabled():  # the model returns other scalars in eval mode

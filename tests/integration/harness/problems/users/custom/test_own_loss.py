@@ -12,6 +12,7 @@ from torch import nn
 
 from harness.errors import UserError
 from harness.problems.users.custom.own_loss import own_loss
+from harness.records.loss_choice import FIRST, KEY, keep_loss_choice
 
 Named = namedtuple("Named", "penalty total")
 
@@ -126,3 +127,9 @@ def test_workers_minimise_the_total_and_it_is_reported(hardware):
     split = Split(f"algorithm=ddp hardware={hardware}", 2, 2)
     assert_equal(split(by_twinclock, problem), by_pytorch(JUDGE, DATA, "model"))
     assert problem.evaluate(build_by_mode().eval())["train/loss"] == pytest.approx(JUDGE(*DATA.tensors)[0].item())
+
+
+def test_a_stored_run_goes_on_with_the_first_scalar():
+    model = Penalized(lambda parts: (parts.task, parts.penalty))
+    problem = keep_loss_choice(problem_of(model, DATA, "model"), {KEY: FIRST})
+    assert_equal(by_twinclock(problem, "algorithm=ddp"), by_pytorch(model, DATA, "model"))
