@@ -57,7 +57,7 @@ def make_function(node: dict[str, Any], field: str) -> Callable:
 
 
 @contextmanager
-def reported(what: str, fix: str) -> Iterator[None]:
+def reported(what: str, fix: str | Callable[[BaseException], str]) -> Iterator[None]:
     """Turn an error into the `UserError` "what (the error, at the last line of the user's own code): fix"."""
     try:
         yield
@@ -73,7 +73,7 @@ def reported(what: str, fix: str) -> Iterator[None]:
         frames = traceback.extract_tb(cause.__traceback__)
         user_frames = [frame for frame in frames if not frame.filename.startswith(_LIBRARIES)]
         where = f" in {user_frames[-1].filename} line {user_frames[-1].lineno}" if user_frames else ""
-        fix = explain_hidden_devices(cause) or fix
+        fix = explain_hidden_devices(cause) or (fix(cause) if callable(fix) else fix)
         raise UserError(f"{what} ({type(cause).__name__}{where}: {' '.join(str(cause).split())}): {fix}") from error
 
 

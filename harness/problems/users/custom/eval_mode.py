@@ -20,9 +20,14 @@ from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_sa
 from harness.problems.named.targets import reported
 from harness.problems.users.custom.first_batch import describe_shapes, has_broadcast
 from harness.problems.users.custom.losses import use_eval_mode
+from harness.problems.users.custom.own_loss import OWN
 from harness.state.kept_attributes import KeptAttributes, list_owners
 
 _FIX = "return the same outputs whether or not self.training is set, or let the loss take both forms"
+_OWN_LOSS_FIX = (
+    "return the loss in both modes; if a module has its losses only in train mode, as a detector of torchvision does, "
+    "call it in `forward` as `self.detector.train()(images, targets)`"
+)
 
 
 class _Pass(NamedTuple):
@@ -57,6 +62,7 @@ def try_eval_mode(problem: Problem) -> EvalMode:
     """Find out how a problem can be evaluated, by a dry run in train mode and one in eval mode."""
     if problem.is_fake:
         return EvalMode()
+    fix = _OWN_LOSS_FIX if getattr(problem, "loss_", None) == OWN else ""
     _ = problem.loss_terms  # this cached property does dry runs of its own, which must not nest in the one below
     with suppress(torch.OutOfMemoryError), dry_run_model(problem, needs_values=True) as model:
         trained = _take_pass(problem, model)
@@ -67,12 +73,12 @@ def try_eval_mode(problem: Problem) -> EvalMode:
             with torch.no_grad(), use_eval_mode(loss_trains=True):
                 again = _take_pass(problem, model)
             if again.is_finite:
-                return EvalMode(loss_trains=True, refusal=_explain_refusal(trained, again))
-        return EvalMode(refusal=_explain_refusal(trained, evaluated))
+                return EvalMode(loss_trains=True, refusal=_explain_refusal(trained, again, fix))
+        return EvalMode(refusal=_explain_refusal(trained, evaluated, fix))
     return EvalMode()  # the dry run ran out of memory, so nothing is known against evaluating
 
 
-def _explain_refusal(trained: _Pass, evaluated: _Pass) -> str:
+def _explain_refusal(trained: _Pass, evaluated: _Pass, fix: str) -> str:
     """Return why the pass in eval mode is wrong or has failed, given the pass in train mode; "" if it is sound."""
     if trained.error is not None:  # the mode is not the cause
         return ""
@@ -81,11 +87,11 @@ def _explain_refusal(trained: _Pass, evaluated: _Pass) -> str:
         is_misread = evaluated.broadcasts or bool(evaluated.unpacked_ndims - trained.unpacked_ndims)
         if is_misread or evaluated.error is not None:
             forms = f"problem.model returns {trained.form} in train mode and {evaluated.form} in eval mode"
-            return f"{forms}, so its loss cannot be evaluated: {_FIX}"
+            return f"{forms}, so its loss cannot be evaluated: {fix or _FIX}"
     if evaluated.error is None:
         return ""
     try:  # raise the error again, only to get the message that `reported` makes of it
-        with reported("the model or its loss fails in eval mode", "let both work when self.training is false"):
+        with reported("the model or its loss fails in eval mode", fix or "let both work when self.training is false"):
             raise evaluated.error
     except UserError as error:
         return str(error)

@@ -1,8 +1,10 @@
 """Passes one batch through the user's model and loss, so that a mistake is reported before any worker starts."""
 
+import re
 import warnings
 from collections.abc import Iterable
 from contextlib import ExitStack
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import torch
@@ -39,7 +41,7 @@ def try_first_batch(problem: Supervised, name: str) -> int:
         args, kwargs, targets = tree_map(lambda row: unwrap_row(on_dry_run_device(row)), batch)
         if problem._batches_may_grow:
             stack.enter_context(allocations).add_tensors([args, kwargs, targets])
-        fix = "correct the model, which must take batches of any size, or choose its arguments with problem.inputs"
+        fix = partial(_choose_fix, problem.dtype)
         with reported(f"problem.model fails on {describe_shapes([args, kwargs])} from {batches.field}", fix):
             if problem.loss_ == OWN:
                 loss, outputs = own_loss(model, args, kwargs, problem._loss_choices)
@@ -54,6 +56,14 @@ def try_first_batch(problem: Supervised, name: str) -> int:
         rule = "must return the loss of a batch, as a scalar that depends on a trainable parameter"
         raise UserError(f"problem.loss {rule}, got {describe_shapes(loss)}")
     return allocations.num_bytes // 2  # the batch had two samples
+
+
+def _choose_fix(dtype: str, error: BaseException) -> str:
+    """Return the fix for an error of the model, whose layers have all been cast to the dtype."""
+    if isinstance(error, RuntimeError) and re.search(r"BFloat16|Half", str(error)):
+        casts = "cast a layer's input with `.to(layer.weight.dtype)`, or use torch.autocast in `forward`"
+        return f"problem.dtype={dtype} is the dtype of all weights, so {casts}"
+    return "correct the model, which must take batches of any size, or choose its arguments with problem.inputs"
 
 
 def has_broadcast(warned: Iterable[warnings.WarningMessage]) -> bool:

@@ -10,6 +10,7 @@ from torch.utils.data import TensorDataset
 
 from harness.environment.cuda_switches import switched
 from harness.environment.torch_private import FakeTensorMode
+from harness.errors import UserError
 from harness.inspection.rounding import Rounding
 
 FLOAT32, FLOAT16, BFLOAT16 = (torch.finfo(dtype).eps for dtype in (torch.float32, torch.float16, torch.bfloat16))
@@ -95,6 +96,13 @@ def test_a_count_in_bfloat16_is_not_refused():
     data = TensorDataset(inputs, inputs.masked_fill(torch.arange(64) >= lengths[:, None], -100))
     halves = Split("algorithm=sgd algorithm.accumulate=2", 1, 1)
     assert_trains_as_pytorch(halves, tagger(), data, masked)
+
+
+def test_a_layer_that_is_stored_in_bfloat16_is_told_to_follow_its_weights():
+    layer = nn.Linear(4, 4).bfloat16()
+    layer.register_forward_pre_hook(lambda module, inputs: inputs[0].bfloat16())
+    with pytest.raises(UserError, match=r"problem.dtype=float32 is the dtype of all weights.*weight\.dtype"):
+        _ = problem_of(tagger(layer), padded(), tokens, dtype="float32").num_samples
 
 
 def find_epsilon(compute):

@@ -89,3 +89,27 @@ def test_train_may_return_nothing() -> None:
     model.train()
     trained = by_twinclock(problem_of(model, DATA, mse_loss), "algorithm=all_reduce")
     torch.testing.assert_close(trained, by_pytorch(model, DATA, mse_loss))
+
+
+class Detector(nn.Linear):
+    def forward(self, inputs: torch.Tensor, targets: torch.Tensor) -> Any:
+        outputs = super().forward(inputs)
+        return {"boxes": mse_loss(outputs, targets), "size": outputs.square().mean()} if self.training else [outputs]
+
+
+class Summed(nn.Module):
+    def __init__(self, is_fixed: bool) -> None:
+        super().__init__()
+        self.detector = Detector(CLASSES, CLASSES).double()
+        self.is_fixed = is_fixed
+
+    def forward(self, inputs: torch.Tensor, targets: torch.Tensor) -> tuple[torch.Tensor]:
+        return (sum((self.detector.train() if self.is_fixed else self.detector)(inputs, targets).values()),)
+
+
+def test_the_fix_for_a_module_with_losses_only_in_train_mode_works() -> None:
+    with pytest.raises(UserError, match=r"self\.detector\.train\(\)"):
+        checked(problem_of(Summed(is_fixed=False), DATA, "model"), "algorithm=all_reduce")
+    model = Summed(is_fixed=True)
+    trained = by_twinclock(problem_of(model, DATA, "model"), "algorithm=all_reduce")
+    torch.testing.assert_close(trained, by_pytorch(model, DATA, "model"))
