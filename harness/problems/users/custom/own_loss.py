@@ -14,12 +14,13 @@ A scalar without a gradient, such as an accuracy, does not count. One that only 
 counts as that other one, and the earlier of the two is the loss.
 """
 
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Collection, Hashable, Mapping
 from dataclasses import fields, is_dataclass
 from typing import Any
 
 import torch
 from torch import Tensor, nn
+from torch.autograd.graph import get_gradient_edge
 
 from harness.errors import UserError
 from harness.signatures import read_signature
@@ -105,7 +106,8 @@ def _hides_graph(scalars: Scalars) -> bool:
 
 def _find_total(scalars: Scalars) -> Hashable:
     """Return the key of the first scalar whose graph includes all the others, and refuse scalars without one."""
-    origins = {key: _find_origin(scalar) for key, scalar in scalars.items()}
+    edges: dict[Hashable, Edge] = {key: get_gradient_edge(scalar)[:2] for key, scalar in scalars.items()}
+    origins = {key: _find_origin(edge, edges.values()) for key, edge in edges.items()}
     for key, origin in origins.items():
         if _collect_edges(origin).issuperset(origins.values()):
             return key
@@ -115,18 +117,33 @@ def _find_total(scalars: Scalars) -> Hashable:
     raise UserError(f"problem.loss={OWN}, and {cause}: {fix}")
 
 
-def _find_origin(scalar: Tensor) -> Edge:
-    """Return the scalar that another only converts, as `loss.exp()` and `loss / 2` do; itself if there is none."""
-    node, number = torch.autograd.graph.get_gradient_edge(scalar)[:2]
+def _find_origin(edge: Edge, returned: Collection[Edge]) -> Edge:
+    """Return the scalar that another only converts, as `loss.exp()` and `loss / 2` do; itself if there is none.
+
+    A weighted sum converts nothing, since its other term may get a gradient later. But `(mse + 1e-8).log10()` does.
+    """
+    chain = _list_conversions(edge)
+    operators: list[str] = []
+    for node, number in chain[:-1]:
+        if operators and (node, number) in returned:
+            break
+        operators.append(node.name().partition("Backward")[0])
+    is_sum = {"Add", "Sub"} & set(operators) and {"Add", "Sub", "Mul", "Div"}.issuperset(operators)
+    return edge if is_sum else chain[-1]
+
+
+def _list_conversions(edge: Edge) -> list[Edge]:
+    """Return a scalar, the one from which it is computed, and so on, while each has no other source of gradients."""
+    chain = [edge]
     while True:
+        node = chain[-1][0]
         sources = _list_sources(node)
-        is_sum = node.name().startswith(("AddBackward", "SubBackward"))  # its other term may get a gradient later
-        if is_sum or len(sources) != 1 or len(node._input_metadata) != 1:
-            return node, number
-        source, source_number = sources[0]
-        if source._input_metadata[source_number].is_nested_tensor or source._input_metadata[source_number].shape:
-            return node, number
-        node, number = sources[0]
+        if len(sources) != 1 or len(node._input_metadata) != 1:
+            return chain
+        source, number = sources[0]
+        if source._input_metadata[number].is_nested_tensor or source._input_metadata[number].shape:
+            return chain
+        chain.append(sources[0])
 
 
 def _collect_edges(root: Edge) -> set[Edge]:

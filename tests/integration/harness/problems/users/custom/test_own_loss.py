@@ -62,6 +62,8 @@ PACKS = {
     "object": lambda parts: SimpleNamespace(task=parts.task, total=parts.total),
     "detached": lambda parts: (parts.task.detach(), parts.total),
     "perplexity": lambda parts: (parts.total, parts.total.exp()),
+    "psnr": lambda parts: (parts.total, -10 * (parts.total + 1e-8).log10()),
+    "psnr of a range": lambda parts: (parts.total, torch.tensor(255.0).log10() * 20 - 10 * parts.total.log10()),
     "rescaled part": lambda parts: (parts.penalty / 2, parts.total),
     "named loss": lambda parts: {"mean": parts.scores.mean(), "loss": parts.total},
     "by mode": pack_by_mode,
