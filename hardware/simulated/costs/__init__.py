@@ -7,7 +7,8 @@ compute.py          turns these counts into seconds, for a device of conf/hardwa
 gpu/                what a GPU charges beyond that: rates that depend on shapes, and fused kernels
 gpu_meter.py        the meter of a GPU, which fuses kernels
 substitution.py     charges one price in place of the operators of a block
-values_on_gpu/      charges the operators of a real GPU as those of the CPU
+cuda_calls.py       charges single operators of a real GPU as those of the CPU
+cuda_composites.py  does the same for functions that torch takes apart, such as attention
 image_kernels.py    the time of convolutions and other kernels for images on a GPU
 kernel_cost.py      the time of native kernels
 pace.py             stragglers, slowdowns and jitter

@@ -3,7 +3,6 @@
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from functools import partial
 from typing import TYPE_CHECKING, Any, Self, override
 
 import torch
@@ -48,7 +47,7 @@ class GpuMeter(Meter):
         free: Callable[[], bool],
         made: Made | None,
     ) -> None:
-        substitution = self._substitution = Substitution()
+        substitution = self._substitution = Substitution("seconds on the simulated GPU", self._charge_kernel)
         super().__init__(roofline, charge, read, lambda: substitution.is_hidden or free(), made)
         self.is_fusing = bool(roofline.fused)
         self.is_compiled = False
@@ -136,8 +135,7 @@ class GpuMeter(Meter):
             output = run()
         if output.grad_fn is not None:
             backward_s = self._roofline.operator_s(backward[0], backward[1], {}, backward[2])
-            charge = partial(self._charge_kernel, backward_s)
-            self._substitution.price_backward(tensors(inputs).values(), (output,), charge)
+            self._substitution.price_backward(tensors(inputs).values(), (output,), backward_s)
         return output
 
     def _fuse(self, func: Any, types: Any, args: tuple, kwargs: dict, is_chosen: bool) -> Any:

@@ -11,11 +11,11 @@ import torch
 
 from hardware.simulated.costs.counts.cycles import find_count
 from hardware.simulated.costs.counts.flops import allows_tf32, counted
+from hardware.simulated.costs.cuda_calls import is_transfer, translate_call
 from hardware.simulated.costs.optimizers import StepCounters
 from hardware.simulated.costs.phases import BEGIN_PHASE
 from hardware.simulated.costs.priced import has_price
 from hardware.simulated.costs.synchronization import waits
-from hardware.simulated.costs.values_on_gpu.operators import is_transfer, translate_call
 from hardware.simulated.torch_tools.operators import ALIAS, wraps_others
 from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import FakeTensor

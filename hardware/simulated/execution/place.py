@@ -10,8 +10,8 @@ import torch
 import torch.distributed as dist
 
 from hardware.simulated.costs.compute import Charge, Compute, Made, Roofline
+from hardware.simulated.costs.cuda_composites import Charger
 from hardware.simulated.costs.repeats.tally import Tally
-from hardware.simulated.costs.values_on_gpu.composites import Charger
 from hardware.simulated.devices.device import Device
 from hardware.simulated.devices.host_memory import SimulatedHostMemory
 from hardware.simulated.devices.packing import Packer

@@ -1,7 +1,9 @@
 """Where a simulation keeps and computes its tensors: on threads of this machine, or on a real GPU.
 
 All ranks share that GPU and its default stream, so values are computed in the order of the ranks' turns.
-`costs/values_on_gpu/` keeps the virtual times equal to those on the CPU.
+The meter sees the same operators as on the CPU, and their prices depend only on shapes. `costs/cuda_calls.py` and
+`costs/cuda_composites.py` translate the exceptions. Autocast is left as it is, although it chooses float32 for some
+more operators on CUDA.
 """
 
 import ctypes
@@ -12,7 +14,7 @@ from contextlib import contextmanager
 import torch
 
 from hardware.simulated.costs.compute import Compute, Measured
-from hardware.simulated.costs.values_on_gpu.composites import Recordings, replace_composites
+from hardware.simulated.costs.cuda_composites import Recordings, replace_composites
 from hardware.simulated.torch_backend.cuda_streams import keep_default_stream
 from hardware.simulated.torch_backend.torch_world import is_rank
 from harness.core.declarations.deferred import reading_at_once

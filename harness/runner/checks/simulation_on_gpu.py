@@ -8,6 +8,7 @@ import gc
 from bisect import bisect_left
 from contextlib import suppress
 from dataclasses import replace
+from typing import Any
 
 import torch
 
@@ -84,9 +85,22 @@ def _list_smaller_runs(setup: Setup) -> list[Setup]:
     return runs
 
 
+def _shorten_period(setup: Setup) -> Setup:
+    """Return a run whose replicas synchronize within the tried steps, if it allows that. They then take most memory."""
+    period = vars(setup.algorithm).get("period")
+    if isinstance(period, int) and period >= TRIED_STEPS:
+        with suppress(UserError):
+            settings: dict[str, Any] = {"period": TRIED_STEPS - 1}
+            shortened = replace(setup, algorithm=replace(setup.algorithm, **settings))
+            shortened.preflight  # noqa: B018 - it raises if the algorithm refuses this period
+            return shortened
+    return setup
+
+
 def _fits(setup: Setup) -> bool:
     """Return whether the first steps of a run stay within the GPU's memory. The run itself reports other failures."""
-    program = make_program(replace(setup, timed_as=None))
+    setup = _shorten_period(replace(setup, timed_as=None))
+    program = make_program(setup)
     tried_samples = TRIED_STEPS * setup.update_samples * (1 if setup.algorithm.synchronous else setup.num_workers)
     ending = Ending(epochs=tried_samples / setup.problem.num_samples)
     program = replace(program, ending=ending, milestones=program.milestones[-1:], steering_metrics=(), replay=())

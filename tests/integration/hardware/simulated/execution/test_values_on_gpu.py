@@ -137,6 +137,7 @@ def run_command(kind, words, folder, place=ON_GPU):
 def test_a_resumed_run_draws_the_dropout_of_an_unbroken_one(kind, tmp_path):
     """Each rank has its own state of the GPU's generator. The tolerance allows for atomic sums in attention."""
     words = f"{ATTENTION} +problem.model.dropout=0.3 algorithm=ddp hardware=sim_dgx checkpoint.every_epochs=1"
+    words += " checkpoint.keep=1"
     run_command(kind, f"{words} budget.epochs=2 hydra.run.dir=whole", tmp_path)
     run_command(kind, f"{words} budget.epochs=1 hydra.run.dir=broken", tmp_path)
     run_command(kind, f"{words} budget.epochs=2 hydra.run.dir=broken resume=auto", tmp_path)

@@ -68,7 +68,7 @@ class Charger:
         self._recordings = recordings
         self._charge = charge
         self._free = free
-        self._substitution = Substitution()
+        self._substitution = Substitution("charges of the same call on the CPU", self._replay)
         self.unpriced = Counter[str]()
 
     def is_free(self) -> bool:
@@ -97,7 +97,7 @@ class Charger:
             output = _run_decomposed(operator, _restride_gradients(args, recording.gradient_strides), kwargs)
             first, *others = output if isinstance(output, tuple) else (output,)
             first = _restride(recording.strides, first)
-        self._substitution.price_backward(inputs, (first, *others), partial(self._replay, recording.backward))
+        self._substitution.price_backward(inputs, (first, *others), recording.backward)
         return (first, *others) if others else first
 
     def _get_or_record(self, operator: Any, args: tuple, kwargs: dict[str, Any]) -> _Recording:
