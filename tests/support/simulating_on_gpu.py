@@ -1,6 +1,5 @@
 """Simulations with `hardware.values_on=cuda`, for a process of their own: a pretended GPU stays for good."""
 
-import gc
 from typing import NamedTuple
 
 import numpy as np
@@ -9,6 +8,7 @@ import torch
 from composed import checked, execution
 
 from algorithms.parts.combining.rules import Combining
+from hardware.simulated.execution.real_values import release_replicas
 
 
 class NoisyMean(Combining):
@@ -33,7 +33,7 @@ def open_gpu(is_pretended):
 
 
 def train(words):
-    gc.collect()
+    release_replicas()
     before = torch.cuda.memory_allocated()
     torch.cuda.reset_peak_memory_stats()
     done = execution(*words.split())
@@ -50,7 +50,7 @@ def list_notes(words):
 def limit_memory(size_bytes):
     """Take all but `size_bytes` of the GPU's free memory, until this is called with None."""
     vars(limit_memory).clear()
-    gc.collect()
+    release_replicas()
     torch.cuda.empty_cache()
     if size_bytes is not None:
         limit_memory.ballast = torch.empty(torch.cuda.mem_get_info()[0] - size_bytes, dtype=torch.uint8, device="cuda")

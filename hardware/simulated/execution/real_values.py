@@ -68,7 +68,7 @@ class RealValues:
             yield
             return
         torch.cuda.init()  # the ranks' random streams include the GPU's generator only from now on
-        gc.collect()  # the replicas of an earlier run may be in cycles of references, and still take the GPU's memory
+        release_replicas()
         was_deterministic = torch.backends.cudnn.deterministic
         torch.backends.cudnn.deterministic = True  # so that a command gives the same numbers again
         try:
@@ -83,6 +83,12 @@ class RealValues:
         torch.set_num_threads(self.num_threads)
         with reading_at_once():
             yield
+
+
+def release_replicas() -> None:
+    """Free the GPU's memory that earlier simulations still hold in cycles of references."""
+    gc.unfreeze()  # in a process that had frozen objects before, `old_objects_at_rest` leaves a simulation frozen
+    gc.collect()
 
 
 def release_threads() -> None:

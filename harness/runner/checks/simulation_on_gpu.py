@@ -4,7 +4,6 @@ A worker holds from two to about ten copies of the model, depending on the algor
 not estimated. If it may be scarce, the run is tried for a few steps, and then with fewer workers.
 """
 
-import gc
 from bisect import bisect_left
 from contextlib import suppress
 from dataclasses import replace
@@ -12,6 +11,7 @@ from typing import Any
 
 import torch
 
+from hardware.simulated.execution.real_values import release_replicas
 from hardware.simulated.machine import Simulated
 from harness.core.program.program import Ending
 from harness.errors import RanOutOfMemory, UserError
@@ -70,7 +70,7 @@ def check_replicas_fit(setup: Setup) -> Findings:
 
 def _count_free_bytes() -> int:
     """Return the GPU's free memory, with that in torch's cache."""
-    gc.collect()  # the replicas of an earlier run may be in cycles of references
+    release_replicas()
     return torch.cuda.mem_get_info()[0] + torch.cuda.memory_reserved() - torch.cuda.memory_allocated()
 
 
