@@ -90,7 +90,11 @@ class Charger:
         inputs = tensors(args).values()
         if self.is_free() or any(type(tensor) not in (Tensor, nn.Parameter) for tensor in inputs):
             return _run_decomposed(operator, args, kwargs)
+        if operator is _aten.rms_norm.default and self._roofline.fused:
+            return _run_rms_norm_in_parts(*args)
         recording = self._get_or_record(operator, args, kwargs)
+        if recording.forward:
+            end_kernel(*inputs)
         self._replay(recording.forward)  # first, since activation checkpointing may end its pass inside the call
         self.unpriced.update(recording.unpriced)
         with self._substitution.hidden():
@@ -140,6 +144,11 @@ def _call_composite(operator: Any, *args: Any, **kwargs: Any) -> Any:
 
 def _run_decomposed(operator: Any, args: tuple, kwargs: dict[str, Any]) -> Any:
     return operator._op_dk(torch.DispatchKey.CompositeImplicitAutograd, *args, **kwargs)
+
+
+def _run_rms_norm_in_parts(x: Tensor, shape: list[int], weight: Tensor | None = None, eps: Any = None) -> Tensor:
+    """Compute RMSNorm by the CPU's separate operators, which the meter fuses with those before and after them."""
+    return _run_decomposed(_aten._fused_rms_norm.default, (x, shape, weight, eps), {})[0]
 
 
 def _restride(strides: tuple[int, ...], tensor: Tensor) -> Tensor:

@@ -90,7 +90,7 @@ class _TrialPickler(reduction.ForkingPickler):
     """Pickles as `multiprocessing` does, but copies no values and moves no tensor into shared memory."""
 
     def __init__(self) -> None:
-        super().__init__(_NOWHERE)  # type: ignore[arg-type]
+        super().__init__(_NOWHERE)
         self.datasets: dict[int, Dataset] = {}  # those that it has met, by id
 
     def reducer_override(self, value: Any) -> Any:

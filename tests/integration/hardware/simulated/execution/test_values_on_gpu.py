@@ -76,6 +76,13 @@ def test_layers_with_other_operators_on_cuda_cost_the_same(call, model, hardware
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("fused", ["true", "partial"])
+def test_fused_kernels_cost_the_same(call, fused):
+    words = f"{ATTENTION} +problem.model.dropout=0.2 algorithm=ddp hardware=sim_dgx hardware.compute.fused={fused}"
+    train_on_both(call, f"{words} budget.steps=4")
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("problem", ["cnn", "digits_mlp", "transformer problem.width=16 problem.context=8"])
 def test_built_in_problems_bring_their_data_to_the_gpu(call, problem):
     words = f"problem={problem} problem.dtype=float64 algorithm=all_reduce hardware=sim_dgx hardware.num_workers=2"
