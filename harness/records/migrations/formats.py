@@ -53,7 +53,11 @@ def read_command_file(path: Path, newest: int) -> dict[str, Any]:
 def read_release(manifest: Mapping[str, Any]) -> Release:
     """Return the release that has begun a run. A manifest that names none counts as older than all releases."""
     versions = manifest.get("versions")
-    version = versions.get("twinclock", "") if isinstance(versions, dict) else ""
+    return parse_release(versions.get("twinclock") if isinstance(versions, dict) else None)
+
+
+def parse_release(version: object) -> Release:
+    """Return the release of a version such as "0.23.0". None counts as older than all releases."""
     return tuple(map(int, re.findall(r"\d+", str(version))[:2]))
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 from harness.errors import UserError
-from harness.records.migrations.formats import SWEEP_FORMAT, SWEEP_RELEASE, read_command_file
+from harness.records.migrations.formats import SWEEP_FORMAT, SWEEP_RELEASE, Release, parse_release, read_command_file
 from harness.records.record import has_run
 from harness.runner.setup import Setup
 from harness.settings.folders import SWEEP_FILE
@@ -29,18 +29,18 @@ def apply_checks(setup: Setup, checks: Iterable[Check]) -> tuple[Setup, list[str
     return setup, notes
 
 
-def refuse_new_run(setup: Setup, sentence: str) -> list[str]:
-    """Refuse a new run. Work that has begun, perhaps under a release without the check, gets a note instead."""
-    if not continues_stored_work(setup):
+def refuse_new_run(setup: Setup, sentence: str, since: Release = (0, 23)) -> list[str]:
+    """Refuse a new run. Work that has begun, perhaps before the release `since` added the check, gets a note."""
+    if not continues_stored_work(setup, since):
         raise UserError(sentence)
     return [sentence]
 
 
-def continues_stored_work(setup: Setup) -> bool:
-    """Return whether a run is resumed, takes the settings of a stored job, or is part of a sweep from before 0.23."""
+def continues_stored_work(setup: Setup, since: Release = (0, 23)) -> bool:
+    """Return whether a run is resumed, takes the settings of a stored job, or is in a sweep from before `since`."""
     invocation = setup.invocation
     if invocation.sibling is not None or (invocation.has_directory and has_run(invocation.directory)):
         return True
     if invocation.sweep is None or not (file := Path(invocation.sweep.directory, SWEEP_FILE)).is_file():
         return False
-    return not read_command_file(file, SWEEP_FORMAT).get(SWEEP_RELEASE)
+    return parse_release(read_command_file(file, SWEEP_FORMAT).get(SWEEP_RELEASE)) < since

@@ -49,7 +49,7 @@ def check_model(setup: Setup) -> list[str]:
     for name, optimizer in vars(algorithm).items():
         if isinstance(optimizer, Optimizer) and not optimizer.is_plain:
             for sentence in describe_idle_patterns(f"algorithm.{name}", optimizer, problem):
-                notes += refuse_new_run(setup, sentence)
+                notes += refuse_new_run(setup, sentence, since=(0, 24))
             notes += _check_optimizer(f"algorithm.{name}", optimizer, traits.shapes, traits.sparse)
             _check_modes(setup, name, optimizer)
     return notes + check_sparse_tables(setup)

@@ -1,7 +1,9 @@
 """Differently nested batches, a `collate_fn` that needs two samples, and compiled models train as in a plain loop."""
 
+import json
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import habits
@@ -17,6 +19,7 @@ from harness.errors import Unfit, UserError
 from harness.problems.batch import packed
 from harness.problems.single_samples import count_least_samples
 from harness.records.model_names import KEY, WRAPPED, keep_model_names
+from harness.runner.checks import continues_stored_work
 from harness.runner.program.making import make_program
 from harness.state.compiled import compile_parts_, has_wrappers, is_compiled, remove_wrappers_
 
@@ -173,8 +176,15 @@ def test_a_pattern_that_matches_nothing_is_refused_unless_the_run_has_begun(
     problem = Habit("layers", "points").make_problem()
     with pytest.raises(UserError, match=r"names has 'head\.weight', which matches no parameter.*0\.weight"):
         checked(problem, *MUON, f"algorithm.optimizer.{setting}")
-    monkeypatch.setattr("harness.runner.checks.continues_stored_work", lambda setup: True)
+    monkeypatch.setattr("harness.runner.checks.continues_stored_work", lambda setup, since: True)
     assert "matches no parameter" in str(checked(problem, *MUON, f"algorithm.optimizer.{setting}")[1])
+
+
+@pytest.mark.parametrize(("release", "is_older"), [(None, True), ("0.23.0", True), ("0.24.0", False)])
+def test_a_sweep_from_before_a_check_goes_on(release: str | None, is_older: bool, tmp_path: Path) -> None:
+    (tmp_path / "sweep.json").write_text(json.dumps({"format": 2, "arguments": [], "release": release}))
+    invocation = SimpleNamespace(sibling=None, has_directory=False, sweep=SimpleNamespace(directory=tmp_path))
+    assert continues_stored_work(SimpleNamespace(invocation=invocation), since=(0, 24)) == is_older
 
 
 def test_default_patterns_and_those_of_frozen_parameters_need_not_select_anything() -> None:
