@@ -3,7 +3,6 @@
 import torch
 from torch import nn
 from torch.nn import functional
-from torch.nn.utils.rnn import PackedSequence
 from torch.utils.checkpoint import checkpoint
 from torch.utils.data import TensorDataset
 
@@ -56,17 +55,16 @@ class Lstm(nn.Module):
         return self.cells(inputs)[0]
 
 
-class PackedGru(nn.Module):
+class CellLoop(nn.Module):
     def __init__(self, dropout):
         super().__init__()
-        self.cells = nn.GRU(WIDTH, WIDTH)
+        self.cell = nn.LSTMCell(WIDTH, WIDTH)
 
     def forward(self, inputs):
-        # The pretended GPUs lack `pack_padded_sequence`. The second half of the positions has only the first sample.
-        early, late = inputs.transpose(0, 1).chunk(2)
-        batch_sizes = torch.tensor([len(inputs)] * len(early) + [1] * len(late))
-        _, last = self.cells(PackedSequence(torch.cat([early.flatten(0, 1), late[:, 0]]), batch_sizes))
-        return inputs + last[0][:, None]
+        states = [None]
+        for position in inputs.unbind(1):
+            states.append(self.cell(position, states[-1]))
+        return torch.stack([hidden for hidden, _ in states[1:]], 1)
 
 
 class Encoder(nn.TransformerEncoderLayer):

@@ -26,9 +26,10 @@ from harness.environment.torch_private import FakeTensorMode, require, tree_map_
 KEPT_CALLS = 1000  # the signatures whose charges are kept; when there are more, all are forgotten
 _aten = torch.ops.aten
 _RECURRENT = (_aten.lstm, _aten.gru, _aten.rnn_tanh, _aten.rnn_relu)
+_CELLS = (_aten.lstm_cell.default, _aten.gru_cell.default)
 _COMPOSITES = (
     *(_aten.dropout.default, _aten.rms_norm.default, _aten.scaled_dot_product_attention.default),
-    *(_aten.lstm_cell.default, _aten.gru_cell.default),
+    *_CELLS,
     *(layer.input for layer in _RECURRENT),
     *(layer.data for layer in _RECURRENT),  # for packed sequences
 )
@@ -98,6 +99,11 @@ class Charger:
         self._replay(recording.forward)  # first, since activation checkpointing may end its pass inside the call
         self.unpriced.update(recording.unpriced)
         with self._substitution.hidden():
+            if (
+                operator in _CELLS
+            ):  # autograd sums the gradients of a loop's steps in these aliases, which have no price
+                args = tree_map_only(Tensor, _aten.alias.default, args)
+                inputs = tensors(args).values()
             output = _run_decomposed(operator, _restride_gradients(args, recording.gradient_strides), kwargs)
             first, *others = output if isinstance(output, tuple) else (output,)
             first = _restride(recording.strides, first)
@@ -151,8 +157,9 @@ def _run_rms_norm_in_parts(x: Tensor, shape: list[int], weight: Tensor | None = 
     return _run_decomposed(_aten._fused_rms_norm.default, (x, shape, weight, eps), {})[0]
 
 
-def _restride(strides: tuple[int, ...], tensor: Tensor) -> Tensor:
-    if tensor.stride() == strides or 0 in strides:
+def _restride(strides: tuple[int, ...], tensor: Tensor | None) -> Any:
+    """Return a tensor with these strides. A hook gets None for a gradient that autograd has not computed."""
+    if tensor is None or tensor.stride() == strides or 0 in strides:
         return tensor
     return tensor.new_empty_strided(tensor.shape, strides).copy_(tensor)
 
@@ -200,9 +207,12 @@ def _record_call(roofline: Roofline, operator: Any, args: tuple, kwargs: dict, h
         leaves = [tensor for tensor in tensors(fake_args).values() if tensor.requires_grad]
         gradients: dict[int, Tensor | None] = {}  # by the id of the leaf
         if first.grad_fn is not None:
-            seed = torch.empty_like(first)
+            used = (
+                output if operator is _aten.lstm_cell.default else (first,)
+            )  # the next step also takes the cell state
+            seeds = [torch.empty_like(result) for result in used]
             with meter:
-                results = torch.autograd.grad(first, leaves, seed, allow_unused=True)
+                results = torch.autograd.grad(used, leaves, seeds, allow_unused=True)
             gradients = dict(zip(map(id, leaves), results, strict=True))
     gradient_strides = {}
     for position, argument in enumerate(fake_args):

@@ -115,14 +115,18 @@ class Stream(StreamCalls):
 
     def compute(self, seconds: float, issued_s: float) -> None:
         """Append a computation, which begins no earlier than it is issued."""
+        now_s = self.device.host_s()  # this may issue a deferred charge, which comes first
+        if self._tasks:
+            self._tasks.append((lambda stream: stream._run_kernel(seconds, issued_s), now_s))
+        else:  # most kernels have nothing to wait for
+            self._run_kernel(seconds, issued_s)
 
-        def run(stream: Stream) -> None:
-            begin_s = max(stream.end_s, issued_s)
-            alone_s = stream.device.pace.stretch(seconds, begin_s)
-            stream.end_s = begin_s + alone_s + stream.device.kernels.delay_s(stream, begin_s, alone_s)
-            stream.computing.add(begin_s, stream.end_s)
-
-        self.put(run)
+    def _run_kernel(self, seconds: float, issued_s: float) -> None:
+        device = self.device
+        begin_s = max(self.end_s, issued_s)
+        alone_s = device.pace.stretch(seconds, begin_s)
+        self.end_s = begin_s + alone_s + device.kernels.delay_s(self, begin_s, alone_s)
+        self.computing.add(begin_s, self.end_s)
 
     @override
     def mark(self) -> Signal:

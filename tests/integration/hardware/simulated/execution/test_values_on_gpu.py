@@ -69,6 +69,7 @@ def test_every_family_has_the_times_and_the_weights_of_the_cpu(call, algorithm):
         "Recomputed +problem.model.dropout=0.2",
         "Encoder",
         "Lstm",
+        "CellLoop",
     ],
 )
 def test_layers_with_other_operators_on_cuda_cost_the_same(call, model, hardware):
