@@ -23,6 +23,18 @@ def switched(tf32: bool | None, cudnn_benchmark: bool = False) -> Iterator[None]
 
 
 @contextmanager
+def deterministic_cudnn() -> Iterator[None]:
+    """Run a block in which cuDNN takes only algorithms that give the same numbers every time."""
+    cudnn: Any = torch.backends.cudnn
+    before = cudnn.deterministic
+    cudnn.deterministic = True
+    try:
+        yield
+    finally:
+        cudnn.deterministic = before
+
+
+@contextmanager
 def _switch_tf32(allowed: bool) -> Iterator[None]:
     """Run a block in which float32 matmuls, convolutions and RNNs may use TF32, or may not.
 

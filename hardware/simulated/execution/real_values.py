@@ -18,6 +18,7 @@ from hardware.simulated.costs.cuda_composites import Recordings, replace_composi
 from hardware.simulated.torch_backend.cuda_streams import keep_default_stream
 from hardware.simulated.torch_backend.torch_world import is_rank
 from harness.core.declarations.deferred import reading_at_once
+from harness.environment.cuda_switches import deterministic_cudnn
 from harness.errors import require
 
 FIELD = "hardware.values_on"
@@ -69,13 +70,8 @@ class RealValues:
             return
         torch.cuda.init()  # the ranks' random streams include the GPU's generator only from now on
         release_replicas()
-        was_deterministic = torch.backends.cudnn.deterministic
-        torch.backends.cudnn.deterministic = True  # so that a command gives the same numbers again
-        try:
-            with replace_composites(), keep_default_stream(is_rank):
-                yield
-        finally:
-            torch.backends.cudnn.deterministic = was_deterministic
+        with replace_composites(), keep_default_stream(is_rank), deterministic_cudnn():
+            yield
 
     @contextmanager
     def used(self) -> Iterator[None]:

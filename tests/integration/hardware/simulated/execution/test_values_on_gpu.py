@@ -68,7 +68,7 @@ def test_every_family_has_the_times_and_the_weights_of_the_cpu(call, algorithm):
         "Attention +problem.dataset.is_padded=true",
         "Recomputed +problem.model.dropout=0.2",
         "Encoder",
-        "Lstm",
+        "Lstm problem.dtype=float64",  # in float32 a CPU is also charged for the workspace of oneDNN, about 3%
         "CellLoop",
     ],
 )
