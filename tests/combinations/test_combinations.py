@@ -68,8 +68,8 @@ NUMBERS = list_numbers(RARE_DRAWS.values())
 
 
 def make_case(number: int) -> object:
-    """Return the parameters of a draw. CI leaves every second ordinary draw to `make test-slow`."""
-    is_slow = bool(RARE_DRAWS) and number % 2 == 1 and number not in RARE_DRAWS.values()
+    """Return the parameters of a draw. CI leaves the ordinary draws to `make test-slow`."""
+    is_slow = bool(RARE_DRAWS) and number not in RARE_DRAWS.values()
     return pytest.param(SEED, number, marks=[pytest.mark.slow(all_cases=True)] if is_slow else [])
 
 

@@ -29,7 +29,7 @@ A100S = "+hardware/compute@hardware.compute_from_rank.2=a100"
 
 @pytest.fixture
 def planned(monkeypatch):
-    monkeypatch.setattr(workers, "cores", list)
+    monkeypatch.setattr(workers, "count_workers", lambda: 0)
 
     def plan(*settings, batch=4, top=2, everything=False, folder=None, **money):
         question = asked(settings, batch, None, folder)

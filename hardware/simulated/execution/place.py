@@ -35,6 +35,8 @@ from harness.kernels.minibatch import allowing_passes
 class SimulatedPlace(MemoryPlace):
     """One rank of a simulated machine."""
 
+    is_simulated = True
+
     def __init__(self, machine: Machine, rank: int, device: Device) -> None:
         self.rank = rank
         self.num_workers = machine.num_ranks

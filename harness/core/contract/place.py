@@ -33,6 +33,7 @@ class Place(PlaceCounters, PlaceMemory, PlaceKernels, PlaceCoordination, PlaceTi
     rank: int
     num_workers: int  # all ranks, including the servers
     device: torch.device
+    is_simulated: bool = False
     on_gpu: bool = False  # whether the worker computes on a GPU, real or simulated
     mortal_ranks: frozenset[int] = frozenset()  # the ranks that may die while the others go on
     loaders: Loaders | None = None  # the worker's loader processes; None if it has none

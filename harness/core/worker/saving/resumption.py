@@ -60,7 +60,7 @@ class Resumption:
         self._layout = describe_layout(place, program)
         layout = program.layout(place.num_workers)
         # A simulation on the CPU goes on where one on a GPU has stopped, since all tensors are then loaded to the CPU.
-        device = "" if place.clock.kind == "virtual" and place.device.type == "cpu" else place.device.type
+        device = "" if place.is_simulated and place.device.type == "cpu" else place.device.type
         self.is_moved = start.layout is not None and not start.has_layout(layout, device)
 
     def has_saved(self, name: str) -> bool:
