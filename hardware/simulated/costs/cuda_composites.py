@@ -39,7 +39,7 @@ _thread = threading.local()  # its attribute `charger` is the `Charger` of the c
 
 @dataclass(frozen=True)
 class _Recording:
-    """What a call does on the CPU.
+    """The charges and the strides that a call has on the CPU.
 
     Args:
         forward, backward: the charges of both passes, each as its seconds to launch and to run.
