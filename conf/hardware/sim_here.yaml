@@ -34,5 +34,5 @@ replay_equal_work: true                # with fake tensors on GPUs, record equal
 compute_from_rank: {}                  # mixed GPU types, each by its first rank (GPUs only): +hardware/compute@hardware.compute_from_rank.8=a100
 start_s: ${calibrated:machine.start_s}  # s until a worker begins its set-up
 meeting_s: ${calibrated:machine.meeting_s} # s from the arrival of the last worker at a barrier until all continue
-values_on: 1                           # where tensors really are: a number of CPU threads, or cuda for one real GPU; virtual times stay the same
+values_on: 1                           # where tensors really are: a number of CPU threads, or cuda for one real GPU, whose virtual times are usually within 2%
 tf32: null  # for GPUs: whether float32 matmuls and convolutions get the rate of TF32; null: as in torch

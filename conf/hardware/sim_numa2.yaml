@@ -22,5 +22,5 @@ replay_equal_work: true                # with fake tensors on GPUs, record equal
 compute_from_rank: {}                  # mixed GPU types, each by its first rank (GPUs only): +hardware/compute@hardware.compute_from_rank.8=a100
 start_s: 0.0                           # s until a worker begins its set-up; assumed: none
 meeting_s: 0.0                         # s from the arrival of the last worker at a barrier until all continue; assumed: none
-values_on: 1                           # where tensors really are: a number of CPU threads, or cuda for one real GPU; virtual times stay the same
+values_on: 1                           # where tensors really are: a number of CPU threads, or cuda for one real GPU, whose virtual times are usually within 2%
 tf32: null  # for GPUs: whether float32 matmuls and convolutions get the rate of TF32; null: as in torch

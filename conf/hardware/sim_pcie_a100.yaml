@@ -25,7 +25,7 @@ deaths: {}                             # virtual time in s at which a rank dies:
 collapse: auto                         # with fake tensors, simulate one rank of each set of symmetric ranks; none: simulate every rank
 start_s: 0.0                           # s until a worker begins its set-up; assumed: none
 meeting_s: 0.0                         # s from the arrival of the last worker at a barrier until all continue; assumed: none
-values_on: 1                           # where tensors really are: a number of CPU threads, or cuda for one real GPU; virtual times stay the same
+values_on: 1                           # where tensors really are: a number of CPU threads, or cuda for one real GPU, whose virtual times are usually within 2%
 replay_equal_work: true                # with fake tensors on GPUs, record equal blocks and micro-batches once and replay them; false runs each: the same times and memory, far more slowly
 compute:                               # the PCIe card has the SXM card's peaks and memory (NVIDIA A100 data sheet); assumed: its rates too, at 250 W and not 400 W
   link_bytes_per_s: 2.4e10             # bytes/s to the others in its host, each way: PCIe 4 x16, as measured for an L40S (l40s.yaml)

@@ -28,6 +28,6 @@ deaths: {}                             # virtual time in s at which a rank dies:
 collapse: auto                         # with fake tensors, simulate one rank of each set of symmetric ranks; none: simulate every rank
 start_s: 0.0                           # s until a worker begins its set-up; assumed: none
 meeting_s: 0.0                         # s from the arrival of the last worker at a barrier until all continue; assumed: none
-values_on: 1                           # where tensors really are: a number of CPU threads, or cuda for one real GPU; virtual times stay the same
+values_on: 1                           # where tensors really are: a number of CPU threads, or cuda for one real GPU, whose virtual times are usually within 2%
 replay_equal_work: true                # with fake tensors on GPUs, record equal blocks and micro-batches once and replay them; false runs each: the same times and memory, far more slowly
 tf32: null                             # true: float32 matmuls and convolutions get the rate of TF32, if the GPU has one; false: neither does; null: as in torch, only convolutions

@@ -38,7 +38,8 @@ class Description(Hardware):
         meeting_s: time from the arrival of the last worker at a barrier until all continue.
         cores: the number of cores if workers take turns on them, else None. With k workers on the fullest core, all
             compute k times as long, even while some of them wait.
-        values_on: what really computes the values: a number of threads, or "cuda". Virtual times do not depend on it.
+        values_on: what really computes the values: a number of threads, or "cuda". Threads do not change virtual times,
+            and those with "cuda" are usually within 2% of the CPU's.
         replay_equal_work: whether equal blocks and micro-batches of fake tensors are recorded once and replayed on
             accelerators. Virtual times and memory do not depend on it.
         compute_from_rank: another kind of device for the ranks from each key up to the next key.
