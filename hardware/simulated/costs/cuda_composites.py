@@ -18,6 +18,7 @@ from torch import Tensor, nn
 
 from hardware.simulated.costs.compute import Charge, Roofline
 from hardware.simulated.costs.counts.operands import tensors
+from hardware.simulated.costs.gpu.cuda_operators import run_decomposed
 from hardware.simulated.costs.gpu_meter import GpuMeter, end_kernel
 from hardware.simulated.costs.metering import Meter
 from hardware.simulated.costs.substitution import Substitution
@@ -90,7 +91,7 @@ class Charger:
         """Run a composite function on the GPU, and charge the CPU's operators for it and for its backward pass."""
         inputs = tensors(args).values()
         if self.is_free() or any(type(tensor) not in (Tensor, nn.Parameter) for tensor in inputs):
-            return _run_decomposed(operator, args, kwargs)
+            return run_decomposed(operator, args, kwargs)
         if operator is _aten.rms_norm.default and self._roofline.fused:
             return _run_rms_norm_in_parts(*args)
         recording = self._get_or_record(operator, args, kwargs)
@@ -99,12 +100,10 @@ class Charger:
         self._replay(recording.forward)  # first, since activation checkpointing may end its pass inside the call
         self.unpriced.update(recording.unpriced)
         with self._substitution.hidden():
-            if (
-                operator in _CELLS
-            ):  # autograd sums the gradients of a loop's steps in these aliases, which have no price
+            if operator in _CELLS:  # autograd sums the gradients of a loop's steps in aliases, which have no price
                 args = tree_map_only(Tensor, _aten.alias.default, args)
                 inputs = tensors(args).values()
-            output = _run_decomposed(operator, _restride_gradients(args, recording.gradient_strides), kwargs)
+            output = run_decomposed(operator, _restride_gradients(args, recording.gradient_strides), kwargs)
             first, *others = output if isinstance(output, tuple) else (output,)
             first = _restride(recording.strides, first)
         self._substitution.price_backward(inputs, (first, *others), recording.backward)
@@ -145,16 +144,12 @@ def replace_composites() -> Iterator[None]:
 
 def _call_composite(operator: Any, *args: Any, **kwargs: Any) -> Any:
     charger: Charger | None = getattr(_thread, "charger", None)
-    return _run_decomposed(operator, args, kwargs) if charger is None else charger.call(operator, args, kwargs)
-
-
-def _run_decomposed(operator: Any, args: tuple, kwargs: dict[str, Any]) -> Any:
-    return operator._op_dk(torch.DispatchKey.CompositeImplicitAutograd, *args, **kwargs)
+    return run_decomposed(operator, args, kwargs) if charger is None else charger.call(operator, args, kwargs)
 
 
 def _run_rms_norm_in_parts(x: Tensor, shape: list[int], weight: Tensor | None = None, eps: Any = None) -> Tensor:
     """Compute RMSNorm by the CPU's separate operators, which the meter fuses with those before and after them."""
-    return _run_decomposed(_aten._fused_rms_norm.default, (x, shape, weight, eps), {})[0]
+    return run_decomposed(_aten._fused_rms_norm.default, (x, shape, weight, eps), {})[0]
 
 
 def _restride(strides: tuple[int, ...], tensor: Tensor | None) -> Any:
@@ -207,9 +202,8 @@ def _record_call(roofline: Roofline, operator: Any, args: tuple, kwargs: dict, h
         leaves = [tensor for tensor in tensors(fake_args).values() if tensor.requires_grad]
         gradients: dict[int, Tensor | None] = {}  # by the id of the leaf
         if first.grad_fn is not None:
-            used = (
-                output if operator is _aten.lstm_cell.default else (first,)
-            )  # the next step also takes the cell state
+            # The next step of an LSTM also takes the cell state.
+            used = output if operator is _aten.lstm_cell.default else (first,)
             seeds = [torch.empty_like(result) for result in used]
             with meter:
                 results = torch.autograd.grad(used, leaves, seeds, allow_unused=True)

@@ -6,9 +6,8 @@ the worker next waits for its device, as it does before a checkpoint and at its 
 
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
+from collections.abc import Callable
+from contextvars import ContextVar, Token
 from typing import Any
 
 import torch
@@ -17,14 +16,9 @@ _thread = threading.local()  # `waiting` has a thread's pending checks, oldest f
 _may_defer = ContextVar("whether values may stay on a GPU", default=True)
 
 
-@contextmanager
-def reading_at_once() -> Iterator[None]:
-    """Read values in this block as on a CPU. A simulated rank does so, whichever real device holds its tensors."""
-    token = _may_defer.set(False)
-    try:
-        yield
-    finally:
-        _may_defer.reset(token)
+def reading_at_once() -> Token[bool]:
+    """Return a context that reads values as on a CPU. A simulated rank does so, whichever device holds its tensors."""
+    return _may_defer.set(False)
 
 
 def may_defer() -> bool:

@@ -71,7 +71,7 @@ class _Replacements:
     def _call(self, operator: Any, on_gpu: Callable[..., Tensor | None], *args: Any, **kwargs: Any) -> Tensor:
         """Run an operator by `on_gpu`, a `_run_...` function below. If that returns None, run it as on any CPU."""
         meter = getattr(self.thread, "meter", None)
-        on_cpu = partial(_run_decomposed, operator, args, kwargs)
+        on_cpu = partial(run_decomposed, operator, args, kwargs)
         is_plain = meter is not None and type(args[0]) in (Tensor, nn.Parameter, FakeTensor) and args[0].numel() > 0
         output = on_gpu(meter, on_cpu, *args, **kwargs) if is_plain else None
         return on_cpu() if output is None else output
@@ -80,7 +80,8 @@ class _Replacements:
 REPLACEMENTS = _Replacements()
 
 
-def _run_decomposed(operator: Any, args: tuple, kwargs: dict[str, Any]) -> Tensor:
+def run_decomposed(operator: Any, args: tuple, kwargs: dict[str, Any]) -> Any:
+    """Run a composite operator as the parts into which torch takes it, bypassing any replacement of it."""
     return operator._op_dk(torch.DispatchKey.CompositeImplicitAutograd, *args, **kwargs)
 
 
