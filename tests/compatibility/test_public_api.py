@@ -122,10 +122,9 @@ def test_only_an_upgrade_step_that_names_it_explains_a_removal():
 def test_a_removal_has_an_upgrade_step():
     command = ["git", "-c", "safe.directory=*", "log", "--no-color", "--patch", "--format=", "--", LISTED]
     history = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    pages = [ROOT / "CHANGELOG.md", *ROOT.glob("docs/upgrading*.md")]
-    manual = "".join(page.read_text() for page in pages)
-    unexplained = find_unexplained(re.findall(r"^\+(\w.*)", history, re.M), read_lines(), manual)
-    assert not unexplained, "say in CHANGELOG.md or docs/upgrading.md what replaces these"
+    changelog = (ROOT / "CHANGELOG.md").read_text()
+    unexplained = find_unexplained(re.findall(r"^\+(\w.*)", history, re.M), read_lines(), changelog)
+    assert not unexplained, "say in CHANGELOG.md what replaces these"
 
 
 def test_every_public_signature_can_be_inspected():
