@@ -75,12 +75,15 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from experiments.benchmarks.predictions import setup_of
 from experiments.benchmarks.published_runs import Unsupported, global_batch, settings_of
 from experiments.benchmarks.tables import Row, errors_of, read_table
 from harness.core.declarations.memory_use import GIB
 from harness.errors import UserError
+from harness.runner.build import build_setup
+from harness.runner.check import check_setup
 from harness.runner.program.making import make_program
+from harness.runner.setup import Setup
+from harness.settings.composing import composed
 
 
 class Compared(NamedTuple):
@@ -105,6 +108,11 @@ def compared(row: Row, settings: list[str]) -> Compared:
     if (status := row.get("status", "ok")) not in ("ok", "oom"):  # "crashed" may have had any cause
         raise Unsupported(f"status {status}")
     return compared_with(row, [*settings_of(row), *settings])
+
+
+def setup_of(overrides: tuple[str, ...]) -> Setup:
+    """Return the setup of a run, composed and checked as `run.py` does."""
+    return check_setup(build_setup(composed(["hardware=sim_dgx", "tracking=none", *overrides], as_hydra=True)))[0]
 
 
 def compared_with(row: Row, settings: list[str]) -> Compared:

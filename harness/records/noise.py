@@ -5,8 +5,7 @@
 `curve` and `timing` are the fields of `Noise`. The interval reaches from ratio / (1 + margin) to ratio * (1 + margin).
 Two runs with the same loss curve, such as one algorithm on two networks, have equal luck, so only their timings count.
 
-One run cannot show how much seeds differ, so this is an estimate. `experiments/benchmarks/intervals.py` measures how
-often it holds the mean of eight seeds.
+One run cannot show how much seeds differ, so this is an estimate.
 """
 
 import math

@@ -7,7 +7,6 @@ import pytest
 import torch
 
 from experiments.benchmarks import gpu_operators, published_steps
-from experiments.benchmarks.predictions import setup_of
 from experiments.benchmarks.published_runs import settings_of
 
 HEADER = "# a comment\ngpus\tlayers\twidth\theads\tseq\tglobal_batch\ttp\tframework\tstatus\tstep_s\tallocated_gib\n"
@@ -57,7 +56,7 @@ def test_a_published_row_with_a_zero_stage_is_predicted_as_nanotron(tied, kv_hea
     sizes = dict(gpus=2, layers=1, width=64, hidden=128, heads=4, seq=32, vocabulary=256, global_batch=1, tp=2, zero=0)
     row = {name: str(size) for name, size in sizes.items()} | {"tied": tied, "kv_heads": kv_heads}
     assert {"algorithm=nanotron", "algorithm.distributed_optimizer=False"} <= {*settings_of(row)}
-    problem = setup_of((*settings_of(row),)).problem
+    problem = published_steps.setup_of((*settings_of(row),)).problem
     counted = sum(each.numel() for each in problem.build_model(torch.device("meta"), 0).parameters())
     assert counted == problem.num_parameters - int(tied) * 256 * 64
     assert published_steps.compared(row | {"sequence_parallel": tied}, []).fits

@@ -1,17 +1,17 @@
 """`measured.collectives`: reading the output of nccl-tests, and collectives that take the measured times."""
 
 import re
+from collections.abc import Mapping
 from pathlib import Path
 
 import numpy as np
 import pytest
 from composed import execution, unchecked
 
-from experiments.benchmarks.playbook_collectives import format_test
 from hardware.simulated.communication.plan_cache import PlanCache
 from hardware.simulated.machine import Simulated
 from hardware.simulated.network.links import Links
-from hardware.simulated.network.measured import KINDS
+from hardware.simulated.network.measured import KINDS, MESSAGE, TESTS, count_bus_bytes
 from hardware.simulated.network.nccl_tests import read_timings
 from hardware.simulated.prediction.collapse.links import _Quiet
 from harness.errors import UserError
@@ -19,6 +19,26 @@ from harness.terminal.guesses import describe_missing_tests
 
 MIB = 2**20
 TIMES_S = {1024: 1e-4, MIB: 3e-4, 256 * MIB: 1e-2}
+
+
+def format_test(kind: str, num_hosts: int, per_host: int, times_s: Mapping[int, float]) -> str:
+    """Return what nccl-tests would print for a collective that takes these times, by size in bytes."""
+    num_ranks = num_hosts * per_host
+    lines = [f"# Collective test starting: {TESTS[kind]}"]
+    for rank in range(num_ranks):
+        lines.append(f"#  Rank {rank:2} Group  0 Pid {1000 + rank} on host{rank // per_host} device {rank % per_host}")
+    lines.append("#  size  count  type  redop  root" + 2 * "  time  algbw  busbw  #wrong")  # out of place, and in place
+    for size, time_s in times_s.items():
+        num_parts = 1 if kind in ("all_reduce", MESSAGE) else num_ranks  # `MESSAGE` is a send with its receive
+        count = size // 4 // num_parts  # the column has the floats of one part, of 4 bytes each
+        bus_bytes = count_bus_bytes(kind, num_ranks, size)
+        timing = f"{1e6 * time_s:.2f}  {size / time_s / 1e9:.2f}  {bus_bytes / time_s / 1e9:.2f}"  # us, GB/s, GB/s
+        redop = "sum" if "reduce" in kind or kind == MESSAGE else "none"
+        wrong_in_place = "N/A" if kind in ("all_to_all", MESSAGE) else "0"
+        lines.append(f"  {size}  {count}  float  {redop}  -1  {timing}  0  {timing}  {wrong_in_place}")
+    return "\n".join(lines) + "\n"
+
+
 TABLE = format_test("all_reduce", 2, 8, TIMES_S)
 LOG = "host0:21:27 [0] NCCL INFO comm 0x7f rank 0 nranks 16 cudaDev 0 - Init COMPLETE\n"
 

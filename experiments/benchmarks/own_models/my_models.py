@@ -5,6 +5,32 @@ from sklearn.datasets import load_digits
 from torch import nn
 from torch.utils.data import TensorDataset
 
+FEATURES = 16
+CLASSES = 6
+
+
+def draw(seed: int, *shape: int) -> torch.Tensor:
+    """Return normally distributed numbers that depend only on a seed."""
+    return torch.randn(*shape, generator=torch.Generator().manual_seed(seed))
+
+
+def classes(scale: float = 1.0, noise: float = 0.0) -> TensorDataset:
+    """Return random inputs with the labels of a fixed random network.
+
+    Args:
+        scale: a factor of the inputs, which changes the best learning rate.
+        noise: the standard deviation of the noise in that network's logits.
+    """
+    inputs = draw(0, 1024, FEATURES)
+    logits = torch.tanh(inputs @ draw(77, FEATURES, FEATURES) / 3) @ draw(78, FEATURES, CLASSES)
+    logits += noise * draw(5, *logits.shape)
+    return TensorDataset(scale * inputs, logits.argmax(1))
+
+
+def perceptron(width: int = 32) -> nn.Module:
+    """Return a classifier with one hidden layer."""
+    return nn.Sequential(nn.Linear(FEATURES, width), nn.ReLU(), nn.Linear(width, CLASSES))
+
 
 def digits() -> TensorDataset:
     """Return scikit-learn's 1,797 scanned digits of 8 x 8 pixels."""
@@ -37,16 +63,3 @@ class BagOfWords(nn.Module):
     def forward(self, words: torch.Tensor) -> torch.Tensor:
         """Return the logits of the topics."""
         return self.head(self.words(words).mean(1))
-
-
-def measurements() -> TensorDataset:
-    """Return noisy measurements of a smooth function of 12 variables."""
-    generator = torch.Generator().manual_seed(0)
-    inputs = torch.randn(12000, 12, generator=generator)
-    values = torch.tanh(inputs @ torch.randn(12, 4, generator=generator) / 2).sum(1, keepdim=True)
-    return TensorDataset(inputs, values + 0.5 * torch.randn(values.shape, generator=generator))
-
-
-def perceptron() -> nn.Module:
-    """Return a regression model for the measurements."""
-    return nn.Sequential(nn.Linear(12, 64), nn.Tanh(), nn.Linear(64, 1))

@@ -1,5 +1,5 @@
-# Which class a random network gives to an input. The benchmark `taken_targets` varies the model and the data.
+# Which class a random network gives to an input.
 defaults: [custom, _self_]
-model: {_target_: hard_models.perceptron}
-dataset: {_target_: hard_models.classes}
+model: {_target_: my_models.perceptron}
+dataset: {_target_: my_models.classes}
 loss: {_target_: torch.nn.CrossEntropyLoss}

@@ -1,6 +1,7 @@
 """Faults kill real workers and simulated ranks; the run restarts, and its time is accounted for."""
 
 import math
+import statistics
 from dataclasses import dataclass, replace
 from itertools import islice
 
@@ -9,7 +10,7 @@ from composed import setup
 from lasting import outcome_of, small, weights_of, with_seed
 
 from algorithms.all_reduce import AllReduce
-from experiments.benchmarks.goodput import CASES, STEPS, compared, overrides
+from experiments.lectures.goodput import exact_goodput
 from hardware.real.control.stragglers import Straggler
 from hardware.real.timing.host_clock import HostClock
 from harness.core.checkpoints.faults import Faults
@@ -66,22 +67,44 @@ def test_hosts_fail_at_their_rate_whatever_their_number_of_ranks():
     assert faults[-1].time_s / 2500 == pytest.approx(10, rel=4 / math.sqrt(2500))  # four standard errors
 
 
+STEPS = 10
+WORK_S = 127  # of a step
+SAVE_S = 10
+RESTART_S = 300
+MTBF_S = 811  # of both hosts together
+
+
+def set_up_dalys_model():
+    """Return a run on two failing hosts that saves after every step but the last."""
+    machine = ["hardware=sim_ethernet", "hardware.num_workers=2", "hardware/compute=fixed"]
+    problem = ["problem=least_squares", f"problem.samples={2 * STEPS}", "problem.features=2", "target.loss=null"]
+    algorithm = ["algorithm=all_reduce", "algorithm.batch_size=1", "algorithm.learning_rate=0.001"]
+    times = [f"hardware.compute.seconds_per_sample={WORK_S}", f"checkpoint.every_s={WORK_S}"]
+    times += [f"checkpoint.save_s={SAVE_S}", f"faults.mtbf_s={2 * MTBF_S}"]  # this setting is for a single host
+    times += [f"faults.detect_s={RESTART_S / 4}", f"faults.restart_s={3 * RESTART_S / 4}"]
+    return setup(*machine, *problem, *algorithm, *times, "budget.epochs=1", "budget.observations=1", "tracking=files")
+
+
 @pytest.mark.slow
-def test_goodput_over_many_seeds_matches_dalys_formula():
-    found = compared(setup(*overrides(*CASES[2])), CASES[2], seeds=50)
-    assert abs(found["errors"]) < 3 and found["standard_error"] < 0.03
+def test_goodput_over_many_seeds_matches_dalys_formula(tmp_path):
+    saved_steps_s = (STEPS - 1) * WORK_S / exact_goodput(WORK_S, SAVE_S, RESTART_S, MTBF_S)
+    expected_s = saved_steps_s + WORK_S / exact_goodput(WORK_S, 0, RESTART_S, MTBF_S)
+    run = set_up_dalys_model()
+    times_s = [outcome_of(with_seed(run, seed), tmp_path / str(seed)).summary["time/run_s"] for seed in range(50)]
+    standard_error_s = statistics.stdev(times_s) / len(times_s) ** 0.5
+    assert statistics.fmean(times_s) == pytest.approx(expected_s, abs=3 * standard_error_s)
+    assert standard_error_s < 0.05 * expected_s
 
 
 @pytest.mark.slow(except_for=["0", "1"])
 @pytest.mark.parametrize("seed", range(4))
 def test_each_seed_has_the_time_of_dalys_model(seed, tmp_path):
-    work_s, save_s, restart_s, _ = CASES[2]
-    run = with_seed(setup(*overrides(*CASES[2])), seed)
+    run = with_seed(set_up_dalys_model(), seed)
     faults, now_s = (each.time_s for each in run.settings.faults.schedule(seed, [0, 1])), 0.0
     fault_s = next(faults)
-    for seconds in [work_s + save_s] * (STEPS - 1) + [work_s]:
+    for seconds in [WORK_S + SAVE_S] * (STEPS - 1) + [WORK_S]:
         while fault_s < now_s + seconds:
-            now_s, fault_s = fault_s + restart_s, next(faults)
+            now_s, fault_s = fault_s + RESTART_S, next(faults)
         now_s += seconds
     assert outcome_of(run, tmp_path).summary["time/run_s"] == pytest.approx(now_s, rel=1e-5)
 

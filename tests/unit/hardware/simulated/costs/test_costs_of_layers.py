@@ -1,19 +1,49 @@
-"""The prices of layers on a simulated CPU follow their work. `experiments/benchmarks/layers.py` has the real times."""
+"""The prices of layers on a simulated CPU follow their work."""
 
+from collections import Counter
+from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
 import torch
+from layer_cases import Case, list_cases
 from simulated_ranks import execute
 from torch import nn
 
-from experiments.benchmarks.layer_cases import list_cases
-from experiments.benchmarks.layers import build_passes, price_call
 from hardware.simulated.costs.compute import Roofline
+from hardware.simulated.costs.metering import Meter
 from harness.terminal.guesses import describe_unpriced_operators
 
 FLOPS_PER_S = 1e9
 CORE = Roofline("none", False, {"float32": FLOPS_PER_S}, 1e30, 0.0, None)  # only computing takes time
+
+
+def build_passes(case: Case) -> Callable[[], object]:
+    """Return a function that runs a layer forward and backward."""
+    layer, arguments = case
+    parameters = list(layer.parameters()) if isinstance(layer, nn.Module) else []
+    tensors = dict.fromkeys([*arguments, *parameters])  # without duplicates: self-attention gets one input three times
+    leaves = [tensor for tensor in tensors if tensor.requires_grad]
+
+    def run_forward() -> torch.Tensor:
+        output = layer(*arguments)
+        return output[0] if isinstance(output, tuple) else output
+
+    gradient = torch.randn_like(run_forward())
+    return lambda: torch.autograd.grad(run_forward(), leaves, gradient)
+
+
+def price_call(device: Roofline, call: Callable[[], object]) -> tuple[float, Counter[str]]:
+    """Return the virtual seconds of a call, and its operators that have no price of their own."""
+    charges_s: list[float] = []
+
+    def charge(launch_s: float, run_s: float) -> None:  # the meter calls this for each operator
+        charges_s.append(launch_s + run_s)
+
+    meter = Meter(device, charge, read=lambda: None, free=lambda: False, made=None)
+    with meter:
+        call()
+    return sum(charges_s), meter.unpriced
 
 
 def price(layer, *shapes, device=CORE):

@@ -1,4 +1,4 @@
-"""Layers of `torch.nn` in ordinary sizes, each with its inputs, for `layers.py`."""
+"""Layers of `torch.nn` in ordinary sizes, each with its inputs."""
 
 from collections.abc import Callable
 from functools import partial
