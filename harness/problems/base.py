@@ -56,6 +56,7 @@ from harness.problems.dry_runs import (
     on_dry_run_device,
 )
 from harness.problems.hints import Hints, Suggestion
+from harness.problems.old_ways import OldWays
 from harness.problems.on_meta import ModelFacts
 from harness.problems.recipe import Recipe
 from harness.problems.shared_layers import examine_copies
@@ -72,15 +73,7 @@ if TYPE_CHECKING:
     from harness.problems.streams.stream import Stream
 
 INSPECTED_SAMPLES = 4096  # the most samples whose labels are inspected before a run
-_OF_OLD_RUNS = (
-    "_has_old_shards",
-    "_pools_mixed_loss",
-    "_has_old_test_samples",
-    "_only_warns_about_data",
-    "_keeps_wrappers",
-    "_takes_first_scalar",
-)
-_OF_THE_RUN = ("_large_bytes", "_run_device", "has_test_target", *_OF_OLD_RUNS)
+_OF_THE_RUN = ("_large_bytes", "_run_device", "has_test_target", "_old_ways")
 _FINDINGS = (*_OF_THE_RUN, "model_facts", "traits", "loss_terms", "_dry_runs")  # the attributes that `findings` returns
 
 
@@ -110,12 +103,7 @@ class Problem(Component, ABC):
     _weights_file: ClassVar[Path | None] = None  # the file that the setting `weights.load` names
     _large_bytes: ClassVar[int] = LARGE_MODEL_BYTES  # the setting `weights.large_bytes`
     _run_device: ClassVar[str] = "cpu"  # a device of the run's workers that this process can use too
-    _has_old_shards: ClassVar[bool] = False  # see `with_old_shards`
-    _pools_mixed_loss: ClassVar[bool] = False  # whether to evaluate all samples as one batch (records/mixed_loss.py)
-    _has_old_test_samples: ClassVar[bool] = False  # see records/curve_samples.py
-    _only_warns_about_data: ClassVar[bool] = False  # whether the run began before 0.23, which refuses wrong data
-    _keeps_wrappers: ClassVar[bool] = False  # see records/model_names.py
-    _takes_first_scalar: ClassVar[bool] = False  # see records/loss_choice.py
+    _old_ways: ClassVar[OldWays] = OldWays()  # what a resumed run does as an earlier release did
     _reads_whole_test_set: ClassVar[bool] = False  # see `_copy_for_summary`
     has_test_target: ClassVar[bool] = False  # whether the run's target is a metric of the test set
     counting = "auto"  # "always" counts labels even if no inspected sample ignores any (docs/reference/models.md)
@@ -153,17 +141,15 @@ class Problem(Component, ABC):
         """Return a copy of the problem whose model counts as large if its parameters have at least `size_bytes`."""
         return self.with_findings({"_large_bytes": size_bytes})
 
-    def with_old_shards(self) -> Self:
-        """Return a copy of the problem whose model is sharded as in checkpoints of format 1, which need that layout."""
-        return self.with_findings({"_has_old_shards": True})
-
-    def _copy_with_wrappers(self) -> Self:
-        """Return a copy of the problem whose model keeps the wrappers of `torch.compile`."""
+    def _copy_with_old_ways(self, old_ways: OldWays) -> Self:
+        """Return the problem of a resumed run, which keeps this behaviour of an earlier release."""
+        if old_ways == self._old_ways:
+            return self
         problem = self
-        if self._model_copies.had_wrappers:  # the results of the dry runs so far have other names
+        if old_ways.keeps_wrappers and self._model_copies.had_wrappers:  # the dry runs so far have found other names
             settings = {name: value for name, value in self.findings().items() if name in _OF_THE_RUN}
             problem = replace(self).starting_from(self._weights_file).with_findings(settings)
-        return problem.with_findings({"_keeps_wrappers": True})
+        return problem.with_findings({"_old_ways": old_ways})
 
     def copy_with_test_target(self) -> Self:
         """Return a copy of the problem whose curves use more of its test set (evaluation/tested_samples.py)."""

@@ -57,7 +57,7 @@ def check_samples(problem: Problem) -> None:
         "the training samples differ between the processes of this run, in their values or their order, so the workers "
         "do not share one dataset: seed its own random generators, and sort what it takes from a set or a folder"
     )
-    if not problem._only_warns_about_data:
+    if not problem._old_ways.only_warns_about_data:
         raise UserError(message)
     print(f"warning: {message}", file=sys.stderr)
 

@@ -21,14 +21,9 @@ def describe_mixed_loss(problem: Problem) -> dict[str, str | None]:
         return {}
     if not problem.loss_terms.is_mixed:
         return {KEY: None}
-    return {KEY: POOLED if problem._pools_mixed_loss else AVERAGED}
+    return {KEY: POOLED if problem._old_ways.pools_mixed_loss else AVERAGED}
 
 
 def has_same_definition(problem: Problem, manifest: Mapping[str, Any]) -> bool:
     """Return whether a recorded run on a problem has evaluated the loss as it is evaluated now."""
     return describe_mixed_loss(problem).get(KEY) in (None, manifest.get(KEY))
-
-
-def keep_definition(problem: Problem, manifest: Mapping[str, Any]) -> Problem:
-    """Return the problem of a resumed run, which evaluates its loss as the run has done so far."""
-    return problem.with_findings({"_pools_mixed_loss": True}) if manifest.get(KEY) == POOLED else problem

@@ -14,11 +14,12 @@ from harness.core.checkpoints.folder import CheckpointFolder
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError
 from harness.problems.sample_sketch import describe_samples
-from harness.records import curve_samples, loss_choice, model_names, users_code
+from harness.records import users_code
 from harness.records.dependencies import WrittenFiles
 from harness.records.index import RunIndex
 from harness.records.manifest import RunInfo, manifest
 from harness.records.metrics import Summary
+from harness.records.migrations.manifests import TODAYS_WAYS
 from harness.records.mixed_loss import describe_mixed_loss
 from harness.records.outcome import Outcome
 from harness.records.record import Record, Status
@@ -188,8 +189,7 @@ def _describe_start(directory: Path, setup: Setup, info: RunInfo, notes: list[st
     """Return the manifest of a new run."""
     entries = manifest(info, notes) | describe_mixed_loss(setup.problem) | describe_samples(setup.problem)
     if setup.settings.checkpoint.is_on:
-        entries |= describe_resumable(setup, info.config, directory) | {curve_samples.KEY: curve_samples.FAIR}
-        entries |= {model_names.KEY: model_names.PLAIN, loss_choice.KEY: loss_choice.TOTAL}
+        entries |= describe_resumable(setup, info.config, directory) | TODAYS_WAYS
         entries |= {"num_samples": setup.problem.num_samples, "step_samples": setup.update_samples}
     if setup.found_rates is not None:
         entries[SEARCHED] = vars(setup.found_rates)

@@ -192,7 +192,7 @@ def seeded_and_watched(build_model: Callable[..., nn.Module]) -> Callable[..., n
         with _set_variable(_is_building, True), GENERATORS_LOCK.get(), forked_generators(seed):
             make = partial(build_model, problem, device, seed, *arguments, **options)
             model = problem._model_copies.build(make, "build_model") if is_users and not problem.is_fake else make()
-        if isinstance(model, nn.Module) and not problem._keeps_wrappers and has_wrappers(model):
+        if isinstance(model, nn.Module) and not problem._old_ways.keeps_wrappers and has_wrappers(model):
             problem._model_copies.note_wrappers()
             model = remove_wrappers_(model)
         for layer in model.modules() if isinstance(model, nn.Module) else ():

@@ -20,6 +20,7 @@ from harness.inspection.losses.terms import LossTerms
 from harness.inspection.traits import Traits
 from harness.problems.changed_attributes import ChangedAttributes
 from harness.problems.dry_runs import DryRunMode
+from harness.problems.old_ways import OldWays
 from harness.problems.on_meta import ModelFacts
 from harness.problems.outline import Outline
 from harness.problems.users.custom.eval_mode import EvalMode
@@ -34,6 +35,7 @@ from harness.runner.setup import Setup
 from harness.state.parameters import Slot
 
 DRY_RUN_RESULTS = Decoder(  # the classes that a rank accepts in the results of rank 0's dry runs
+    OldWays,
     ModelFacts,
     DryRunMode,
     Traits,

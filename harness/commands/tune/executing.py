@@ -12,8 +12,9 @@ from harness.commands.tune.cases import Case
 from harness.commands.tune.last_problem import reuse_last_problem
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError
+from harness.problems.old_ways import OldWays
 from harness.records.index import RunIndex
-from harness.records.mixed_loss import KEY, keep_definition
+from harness.records.mixed_loss import POOLED
 from harness.records.tracking import Files
 from harness.runner.baselines.training import measure_baseline
 from harness.runner.baselines.trials import score_trial, stop_at_target, try_setup
@@ -59,7 +60,8 @@ def run_trial(trial: Trial) -> Result:
         with take_turn_to_load(config):
             setup, notices = check_setup(reuse_last_problem(build_setup(config, kept=[RATE])))
         # A resumed tuning must evaluate a loss that mixes means and sums as it did at first: averaged, or pooled.
-        setup = replace(setup, problem=keep_definition(setup.problem, {KEY: case.mixed_loss}))
+        old_ways = OldWays(pools_mixed_loss=case.mixed_loss == POOLED)
+        setup = replace(setup, problem=setup.problem._copy_with_old_ways(old_ways))
         setup = recall_own_steps(setup)  # a simulation reuses the real step times that the tuning has measured
         baseline = make_baseline_with(setup, trial.settings) if case.is_sequential else None
     except UserError as error:

@@ -7,7 +7,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from harness.records import curve_samples, loss_choice, mixed_loss, model_names
+from harness.problems.old_ways import OldWays
+from harness.records import mixed_loss
 from harness.records.migrations import formats, unrecorded_defaults
 from harness.records.migrations.formats import MANIFEST_FORMAT, Release, check_format, make_read_error, read_release
 from harness.records.migrations.names import rename_classes_
@@ -22,6 +23,8 @@ REQUIRED = {  # the keys that every run has, with their types
     "tags": list,
     "config": dict,
 }
+# A run with checkpoints states these ways, so that a resume keeps them. `read_old_ways` has their earlier values.
+TODAYS_WAYS = {"curve_samples": "fair", "model_names": "plain", "loss_choice": "total"}
 _SECTIONS: dict[str, dict[str, Any]] = {  # settings that the first releases lacked, with the values that they ran with
     "budget": {
         **dict.fromkeys(("seconds", "steps", "tokens", "patience", "rounds"), None),
@@ -60,6 +63,18 @@ def migrate_manifest_(manifest: Manifest, path: Path) -> None:
     except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError) as error:
         raise make_read_error(path, "its settings are damaged") from error
     manifest[formats.KEY] = MANIFEST_FORMAT
+
+
+def read_old_ways(manifest: Manifest, checkpoint_format: int | None) -> OldWays:
+    """Return the earlier behaviour that a resumed run keeps, from its manifest and its last checkpoint's format."""
+    return OldWays(
+        has_old_shards=checkpoint_format == 1,
+        pools_mixed_loss=manifest.get(mixed_loss.KEY) == mixed_loss.POOLED,
+        has_old_test_samples=manifest.get("curve_samples") == "first",
+        only_warns_about_data=read_release(manifest) < (0, 23),
+        keeps_wrappers=manifest.get("model_names") == "wrapped",
+        takes_first_scalar=manifest.get("loss_choice") == "first",
+    )
 
 
 def _get_sections(manifest: Manifest) -> dict[str, Any]:
@@ -162,19 +177,14 @@ def _state_first_test_samples_(manifest: Manifest) -> None:
     """State that the curves of a run with checkpoints have a test stream's first samples, and any `collate_fn`."""
     problem = manifest["config"].get("problem") or {}
     if "num_samples" in manifest and (problem.get("test_dataset") or problem.get("test_split")):
-        manifest.setdefault(curve_samples.KEY, curve_samples.FIRST)
+        manifest.setdefault("curve_samples", "first")
 
 
-def _state_wrapped_names_(manifest: Manifest) -> None:
-    """State that a run with checkpoints has kept the wrappers of `torch.compile`, in case its model has any."""
+def _state_wrappers_and_first_scalar_(manifest: Manifest) -> None:
+    """State that a run with checkpoints has kept any wrappers of `torch.compile`, and minimised the first scalar."""
     if "num_samples" in manifest:
-        manifest.setdefault(model_names.KEY, model_names.WRAPPED)
-
-
-def _state_first_scalar_(manifest: Manifest) -> None:
-    """State that a run with checkpoints has minimised its model's first scalar, in case that returns several."""
-    if "num_samples" in manifest:
-        manifest.setdefault(loss_choice.KEY, loss_choice.FIRST)
+        manifest.setdefault("model_names", "wrapped")
+        manifest.setdefault("loss_choice", "first")
 
 
 def _count_hosts_(manifest: Manifest) -> None:
@@ -219,6 +229,5 @@ STEPS: tuple[tuple[Release, Callable[[Manifest], None]], ...] = (
     ((0, 20), _add_class_defaults_),
     ((0, 22), _state_first_test_samples_),
     ((0, 22), _hide_secrets_),
-    ((0, 23), _state_wrapped_names_),
-    ((0, 23), _state_first_scalar_),
+    ((0, 23), _state_wrappers_and_first_scalar_),
 )

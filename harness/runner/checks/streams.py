@@ -69,7 +69,7 @@ def check_division(setup: Setup) -> list[str]:
         return []
     division = divide_stream(setup)
     if division is not None:
-        if not setup.problem._only_warns_about_data:
+        if not setup.problem._old_ways.only_warns_about_data:
             check_first_samples(stream.source, division)
         return _describe_shares(setup, stream, division) + _describe_resuming(setup, stream.field, division)
     if stream.may_divide and count_shares(setup) > 1 and not setup.data.servers():

@@ -55,7 +55,7 @@ def find_missing_weights(home: Path | None) -> WorkerFailed | None:
 def find_misread_stream(setup: Setup, summary: Summary) -> UserError | None:
     """Return an error if readers of a stream got different samples that should be equal, or the other way round."""
     stream = get_stream(setup)
-    if stream is None or setup.problem._only_warns_about_data:
+    if stream is None or setup.problem._old_ways.only_warns_about_data:
         return None
     if DIFFERS_AT in summary:
         return UserError(f"{describe_unequal_copies(stream.field, summary)}: {GIVE_A_SEED}")

@@ -160,7 +160,7 @@ def _warn_about_readers(setup: Setup, summary: Summary) -> Caveat | None:
     stream = get_stream(setup)
     if stream is None:
         return None
-    if DIFFERS_AT in summary and setup.problem._only_warns_about_data:
+    if DIFFERS_AT in summary and setup.problem._old_ways.only_warns_about_data:
         return Caveat("samples", describe_unequal_copies(stream.field, summary), GIVE_A_SEED)
     # Copies within the dataset look like overlap too, so the overlap must be at least twice their fraction.
     if OVERLAP not in summary or summary[OVERLAP] < 2 * measure_copies([stream[at] for at in range(len(stream))]):

@@ -13,15 +13,10 @@ from harness.calibration.in_use import restore_calibration_
 from harness.environment.hidden import scrubbed
 from harness.errors import Diverged, Unexpected, UserError
 from harness.records.canonical import to_json
-from harness.records.curve_samples import keep_curve_samples
 from harness.records.file_system import check_file_system
 from harness.records.jobs import AUTO
-from harness.records.loss_choice import keep_loss_choice
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Summary
-from harness.records.migrations.formats import read_release
-from harness.records.mixed_loss import keep_definition
-from harness.records.model_names import keep_model_names
 from harness.records.own_steps import read_recorded_steps
 from harness.records.record import Record, has_run
 from harness.runner.build import rebuild_setup
@@ -100,7 +95,8 @@ class RunFolder:
         if setup.tracking.writes_files:
             check_file_system(Path(setup.settings.runs_dir), directory)
         if self.resumes:
-            return self._restore_steps(self._restore_settings(setup))
+            setup, self._notes = restore_settings(config, setup, self._read_earlier(setup))
+            return self._restore_steps(setup)
         if (number := setup.settings.checkpoint.resume_from) is not None:
             raise UserError(f"checkpoint.resume_from={number} names a checkpoint of a run: add resume=RUN_FOLDER")
         return replace(setup, calibration=self._calibration or setup.calibration)
@@ -161,17 +157,6 @@ class RunFolder:
             setup.invocation.directory.mkdir(parents=True, exist_ok=True)
             self._locks.enter_context(lock_folder(setup.invocation.directory))
             self._is_locked = True
-
-    def _restore_settings(self, setup: Setup) -> Setup:
-        """Return the setup with the stored run's settings, and with its way to evaluate the loss."""
-        earlier = self._read_earlier(setup)
-        setup, self._notes = restore_settings(self._config, setup, earlier)
-        manifest = earlier.manifest()
-        problem = keep_curve_samples(keep_definition(setup.problem, manifest), manifest)
-        problem = keep_model_names(keep_loss_choice(problem, manifest), manifest)
-        if read_release(manifest) < (0, 23):
-            problem = problem.with_findings({"_only_warns_about_data": True})
-        return replace(setup, problem=problem)
 
     def _restore_steps(self, setup: Setup) -> Setup:
         """Return the setup with the step times that the run has recorded, unless `hardware.compute` has changed."""

@@ -16,6 +16,7 @@ from hardware.real.machine import RealMachine
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
 from harness.records.class_defaults import TAGGED, list_option_overrides
+from harness.records.migrations.manifests import read_old_ways
 from harness.records.record import Record
 from harness.runner.build import rebuild_setup
 from harness.runner.checkpoint_weights import COPIES
@@ -100,7 +101,7 @@ def restore_settings(config: DictConfig, setup: Setup, record: Record) -> tuple[
     if derived := _keep_global_batch(fitted, record, typed):
         config.algorithm.update({key: value for key, (value, _) in derived.items()})
         setup = rebuild_setup(config, setup)
-    setup = _split_as_saved(_use_first_weights(setup, record), record)
+    setup = _keep_old_ways(_use_first_weights(setup, record), record)
     return setup, [*notes, *(note for _, note in derived.values())]
 
 
@@ -110,10 +111,11 @@ def _has_used_slow_cores(setup: Setup, manifest: Mapping[str, Any]) -> bool:
     return is_default and manifest["num_workers"] > setup.num_workers and bool(read_topology().spare_cpus)
 
 
-def _split_as_saved(setup: Setup, record: Record) -> Setup:
-    """Return the setup of a resumed run, with the model sharded as its last checkpoint requires."""
+def _keep_old_ways(setup: Setup, record: Record) -> Setup:
+    """Return the setup of a resumed run, which treats its problem as the release that began the run did."""
     start = CheckpointFolder(record.directory).latest()
-    return replace(setup, problem=setup.problem.with_old_shards()) if start and start.format == 1 else setup
+    old_ways = read_old_ways(record.manifest(), start.format if start else None)
+    return replace(setup, problem=setup.problem._copy_with_old_ways(old_ways))
 
 
 def describe_first_weights(setup: Setup) -> dict[str, str]:

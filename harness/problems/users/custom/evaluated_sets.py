@@ -63,7 +63,7 @@ def evaluate_set(problem: Supervised, model: nn.Module, name: str, metrics: Mapp
         parts[-2:] = [torch.cat(parts[-2:])]
     # A *mixed* loss has both a mean and a sum over samples, and is averaged over batches. A resumed run that has pooled
     # all samples as if they were one batch goes on doing so, which is how any other loss is treated.
-    terms = replace(problem.loss_terms, is_mixed=False) if problem._pools_mixed_loss else problem.loss_terms
+    terms = replace(problem.loss_terms, is_mixed=False) if problem._old_ways.pools_mixed_loss else problem.loss_terms
     with problem._use_eval_mode():
         return measure(compute, parts, terms, metrics, batches.field)
 
@@ -72,7 +72,7 @@ def has_partial_curves(problem: Supervised) -> bool:
     """Return whether the curves use other test samples than the summary."""
     if not problem.test_dataset or problem.is_fake:
         return False
-    return problem._has_old_test_samples or _count_curve_samples(problem) < _count_test_samples(problem)
+    return problem._old_ways.has_old_test_samples or _count_curve_samples(problem) < _count_test_samples(problem)
 
 
 def list_test_set_notes(problem: Supervised) -> list[str]:
@@ -96,7 +96,7 @@ def _choose_test_samples(problem: Supervised) -> tuple[torch.Tensor, Read]:
     batches = problem._batches("test_dataset")
     dataset = batches.dataset
     most = count_tested_samples(problem, problem.evaluated_samples)
-    if problem._has_old_test_samples and not problem._reads_whole_test_set:
+    if problem._old_ways.has_old_test_samples and not problem._reads_whole_test_set:
         return subset(len(dataset), most, problem.seed), batches.read
     if find_test_randomness(problem).stacks:
         batches = replace(batches, collate_fn=None)
@@ -157,7 +157,7 @@ def _begins_again(stream: Stream, length: int) -> bool:
 def _choose_batch_size(problem: Supervised) -> int:
     """Return `minibatch_size`, or more for a small model whose loss does not depend on the batch size."""
     size = problem.minibatch_size
-    if problem.loss_terms.is_mixed and not problem._pools_mixed_loss:  # its value depends on the batch size
+    if problem.loss_terms.is_mixed and not problem._old_ways.pools_mixed_loss:  # its value depends on the batch size
         return problem.mixed_loss_batch_size or size
     if problem.loss_terms.difference:  # a dry run has shown that two halves of a batch do not add up to the whole
         return size

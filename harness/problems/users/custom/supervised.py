@@ -367,7 +367,9 @@ class Supervised(Layered):
     @property
     def _loss_choices(self) -> Choices | None:
         """Which of the model's scalars is its loss. The workers get this with the results of the dry runs."""
-        return None if self._takes_first_scalar else get_dry_run_results(self).setdefault(("loss choices",), {})
+        if self._old_ways.takes_first_scalar:
+            return None
+        return get_dry_run_results(self).setdefault(("loss choices",), {})
 
     @property
     def _batches_may_grow(self) -> bool:

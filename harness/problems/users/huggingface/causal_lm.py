@@ -189,7 +189,9 @@ class CausalLM(NextToken):
     @override
     def tensor_plan(self) -> Mapping[str, str]:
         is_plain = self.has_objective_of_part and not self.has_own_loss  # a user's own loss may read all logits
-        return decoder_plan(shapes_of(self)) if is_plain and not self._has_old_shards else super().tensor_plan()
+        if is_plain and not self._old_ways.has_old_shards:
+            return decoder_plan(shapes_of(self))
+        return super().tensor_plan()
 
     @override
     def tensor_divisors(self, sequence_parallel: bool) -> Mapping[str, int]:
@@ -227,7 +229,8 @@ class CausalLM(NextToken):
         if has_test:
             tested = count_tested_samples(self, self.evaluated_samples)
             test = self._corpus.test
-            if self._has_old_test_samples and self.streaming and self.test_split and not self._reads_whole_test_set:
+            has_old_samples = self._old_ways.has_old_test_samples and not self._reads_whole_test_set
+            if has_old_samples and self.streaming and self.test_split:
                 test = test._replace(num_samples=min(test.num_samples, self.evaluated_samples))
             loss, accuracy = self._measure(model, test, tested, measurement.add)
             scores |= {"eval/loss": loss, "eval/accuracy": accuracy}

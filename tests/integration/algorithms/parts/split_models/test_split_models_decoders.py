@@ -12,6 +12,7 @@ from split_models import CHECKPOINTING, SHARD, SPLITS, Split, mesh
 
 from algorithms.parts.fsdp.blocks import find_blocks, find_untied_blocks
 from harness.errors import UserError
+from harness.problems.old_ways import OldWays
 
 LLAMA = {"hidden_size": 16, "intermediate_size": 12, "num_attention_heads": 4, "num_key_value_heads": 2, "head_dim": 4}
 EXPERTS = {"num_experts": 4, "num_experts_per_tok": 2, "moe_intermediate_size": 6}
@@ -149,7 +150,8 @@ def assert_trains_as_in_plain_pytorch(problem, name, optimizer):
 def test_a_decoders_vocabulary_is_not_split_for_an_old_checkpoint_or_its_own_loss(tmp_path):
     usual, own = decoder(tmp_path, "llama"), decoder(tmp_path, "llama", own_loss=True)
     assert usual.tensor_plan()["lm_head"] == "column"
-    assert "lm_head" not in usual.with_old_shards().without_data().tensor_plan() | own.tensor_plan()
+    resumed = usual._copy_with_old_ways(OldWays(has_old_shards=True))
+    assert "lm_head" not in resumed.without_data().tensor_plan() | own.tensor_plan()
 
 
 def test_fsdp_gathers_a_decoder_block_by_block(tmp_path):

@@ -11,6 +11,7 @@ from stream_runs import composed
 from harness.core.measuring.measures import DIFFERS_AT, OVERLAP, SKETCHES, Conclusion, distributions
 from harness.errors import UserError
 from harness.problems.base import Problem
+from harness.problems.old_ways import OldWays
 from harness.problems.streams import coverage, sketch
 from harness.problems.streams.overlap import WHOLE
 from harness.problems.streams.sketch import Sketch, hash_samples
@@ -56,7 +57,7 @@ def test_shares_that_repeat_some_samples_and_lack_others_are_refused_before_the_
 
 
 def test_a_run_of_an_earlier_release_is_only_warned_about_such_shares(tmp_path, monkeypatch):
-    monkeypatch.setattr(Problem, "_only_warns_about_data", True)
+    monkeypatch.setattr(Problem, "_old_ways", OldWays(only_warns_about_data=True))
     outcome = run("DividedAfterShuffleByRank", tmp_path, "data=sharded")
     assert outcome.failure is None and "probably overlap" in outcome.summary["run/warning"]
 

@@ -15,7 +15,7 @@ from torch.nn.functional import cross_entropy
 from torch.utils.data import IterableDataset, TensorDataset
 
 from harness.data_files.phases import show_phases
-from harness.records.curve_samples import FIRST, KEY, keep_curve_samples
+from harness.problems.old_ways import OldWays
 from harness.records.outcome import Outcome
 from harness.records.record import Record
 from harness.runner.evaluation.curves import Curves
@@ -163,7 +163,7 @@ def test_curves_use_a_fair_sample_of_a_sorted_stream_unless_their_run_began_with
     model.bias.copy_(torch.tensor([1.0, 0.0]))  # it always answers with class 0
     # The standard error of a sample of 100 is 0.05.
     assert problem.evaluate(model)["eval/accuracy"] == pytest.approx((LABELS == 0).double().mean().item(), abs=0.15)
-    assert keep_curve_samples(problem, {KEY: FIRST}).evaluate(model)["eval/accuracy"] == 1
+    assert problem._copy_with_old_ways(OldWays(has_old_test_samples=True)).evaluate(model)["eval/accuracy"] == 1
 
 
 def test_an_endless_test_stream_is_cut_with_a_note(tmp_path: Path) -> None:

@@ -17,8 +17,8 @@ from torch import nn
 from algorithms.parts.optimizers.patterns import USUAL_ADAMW_NAMES
 from harness.errors import Unfit, UserError
 from harness.problems.batch import packed
+from harness.problems.old_ways import OldWays
 from harness.problems.single_samples import count_least_samples
-from harness.records.model_names import KEY, WRAPPED, keep_model_names
 from harness.runner.checks import continues_stored_work
 from harness.runner.program.making import make_program
 from harness.state.compiled import compile_parts_, has_wrappers, is_compiled, remove_wrappers_
@@ -199,7 +199,7 @@ def test_default_patterns_and_those_of_frozen_parameters_need_not_select_anythin
 def test_a_run_that_has_kept_the_wrappers_goes_on_with_their_names() -> None:
     problem = HABITS["compiled"].make_problem()
     assert "0.weight" in problem.traits.shapes
-    resumed = keep_model_names(problem, {KEY: WRAPPED})
+    resumed = problem._copy_with_old_ways(OldWays(keeps_wrappers=True))
     assert "_orig_mod.0.weight" in resumed.traits.shapes and has_wrappers(resumed.build_model(CPU, 0))
 
 

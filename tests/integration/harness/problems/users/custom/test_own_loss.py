@@ -11,8 +11,8 @@ from own_models import assert_equal, by_twinclock, checked
 from torch import nn
 
 from harness.errors import UserError
+from harness.problems.old_ways import OldWays
 from harness.problems.users.custom.own_loss import own_loss
-from harness.records.loss_choice import FIRST, KEY, keep_loss_choice
 
 Named = namedtuple("Named", "penalty total")
 
@@ -133,5 +133,5 @@ def test_workers_minimise_the_total_and_it_is_reported(hardware):
 
 def test_a_stored_run_goes_on_with_the_first_scalar():
     model = Penalized(lambda parts: (parts.task, parts.penalty))
-    problem = keep_loss_choice(problem_of(model, DATA, "model"), {KEY: FIRST})
+    problem = problem_of(model, DATA, "model")._copy_with_old_ways(OldWays(takes_first_scalar=True))
     assert_equal(by_twinclock(problem, "algorithm=ddp"), by_pytorch(model, DATA, "model"))
