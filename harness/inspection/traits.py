@@ -43,8 +43,6 @@ class Traits:
         densified: the embeddings with `sparse=True` whose gradient is dense, as when an output layer is tied to them.
         differentiates: whether the forward pass or the loss computes derivatives.
         revisited: the parameters that get several gradients in a pass, as shared ones do in reentrant checkpoints.
-        fails_on_one: whether the model or the loss fails on one sample, as it may after `.squeeze()`. A problem with a
-            `collate_fn` is not tried here (harness/problems/single_samples.py).
         has_statistics: whether the model has running statistics, as BatchNorm does.
     """
 
@@ -64,13 +62,7 @@ class Traits:
     densified: tuple[str, ...] = ()
     differentiates: bool = False
     revisited: tuple[str, ...] = ()
-    fails_on_one: bool = False
     has_statistics: bool = False
-
-    @property
-    def min_batch_size(self) -> int:
-        """The fewest samples that a forward pass accepts in train mode."""
-        return 1 if self.batch_norm is None and not self.fails_on_one else 2
 
     def refuse_constraints(self, loser: str) -> None:
         """Refuse a forward pass that writes to a parameter. `loser` names the algorithm, which would lose the write."""

@@ -48,19 +48,13 @@ from harness.inspection.traits import DRY_RUN_SAMPLES, Traits, find_traits
 from harness.kernels.base import Kernel
 from harness.problems.batch import Batch, Layout, Samples, read_rows
 from harness.problems.differentiating import keep_needed_autograd
-from harness.problems.dry_runs import (
-    can_take_batch,
-    choose_dry_run_mode,
-    dry_run_model,
-    get_dry_run_results,
-    on_dry_run_device,
-)
+from harness.problems.dry_runs import choose_dry_run_mode, dry_run_model, get_dry_run_results, on_dry_run_device
 from harness.problems.hints import Hints, Suggestion
 from harness.problems.old_ways import OldWays
 from harness.problems.on_meta import ModelFacts
 from harness.problems.recipe import Recipe
 from harness.problems.shared_layers import examine_copies
-from harness.problems.single_samples import can_collate_one
+from harness.problems.single_samples import can_read_one, seems_to_need_pairs, try_single_sample
 from harness.rules import Component, Count, Positive, advisory, optional
 from harness.state.building import building_unwatched, seeded_and_watched
 from harness.state.loss_state import RankLoss
@@ -312,7 +306,7 @@ class Problem(Component, ABC):
 
     def _can_read_one(self) -> bool:
         """Return whether a batch of one sample can be read, which only a `collate_fn` may prevent."""
-        return not self._has_collate_fn or can_collate_one(self)
+        return can_read_one(self)
 
     @property
     def _inert_settings(self) -> tuple[str, ...]:
@@ -336,13 +330,10 @@ class Problem(Component, ABC):
         samples = self._pick_first(DRY_RUN_SAMPLES)
         with dry_run_model(self) as model:
             traits = find_traits(model, lambda: self.loss(model, on_dry_run_device(samples)))
-            may_fail = self.runs_user_code and traits.batch_norm is None and not self.is_large  # on a single sample
-            may_fail = may_fail and not self._has_collate_fn  # see single_samples.py
-            fails_on_one = may_fail and not can_take_batch(self, model, samples[:1])
-        if fails_on_one:  # try a new model, since the first may only have kept a hidden state of the larger batch
-            with dry_run_model(self) as model:
-                fails_on_one = not can_take_batch(self, model, samples[1:])
-        return replace(traits, is_random=traits.is_random or self.runs_user_code, fails_on_one=fails_on_one)
+            is_in_doubt = traits.batch_norm is None and seems_to_need_pairs(self, model)
+        if is_in_doubt:
+            try_single_sample(self)
+        return replace(traits, is_random=traits.is_random or self.runs_user_code)
 
     @cached_property
     def loss_terms(self) -> LossTerms:

@@ -178,13 +178,3 @@ def _can_complete_pass(problem: Problem, mode: DryRunMode) -> bool:
             return not any(isinstance(buffer, FakeTensor) for buffer in model.buffers())
     except Exception:  # the user's code may raise anything
         return False
-
-
-def can_take_batch(problem: Problem, model: nn.Module, samples: torch.Tensor) -> bool:
-    """Return whether the model of a dry run computes the loss of these samples without an error."""
-    try:
-        with warnings.catch_warnings(action="ignore"):
-            problem.loss(model, on_dry_run_device(samples.int()))
-    except Exception:  # the user's code may raise anything
-        return False
-    return True

@@ -175,6 +175,21 @@ class Setup:
         is_native = self.algorithm.releases_gil(self.problem)
         return find_usual_chunk(self.problem.num_samples, self.num_workers) if is_native else self.step_samples
 
+    @property
+    def may_pass_one_sample(self) -> bool:
+        """Whether a forward pass may get one sample. That is assumed if the sizes of the batches are not known."""
+        algorithm = self.algorithm
+        if not isinstance(algorithm, GradientAlgorithm) or algorithm.takes == "own":
+            return True
+        if not isinstance(self.data, Partitioned) or self.problem.minibatch_size == 1:  # the latter is evaluation's
+            return True
+        batch_size = algorithm.count_batch_samples(self.problem)
+        if not algorithm.synchronous and self.problem.num_samples % batch_size:  # the end of an epoch may cut a batch
+            return True
+        if left_over := self.budget_samples % self.step_samples:  # the workers divide these samples in the last step
+            batch_size = left_over * batch_size // self.step_samples
+        return batch_size < 2 * algorithm.accumulate * algorithm.known_settings.micro_batches
+
     def _step_samples(self, preflight: Preflight) -> int:
         """Return `step_samples` for a preflight, whose `batch_of` also gives the number of batches in a step."""
         batches = preflight.batch_of(0, self.num_workers)[1] if self.algorithm.synchronous else 1

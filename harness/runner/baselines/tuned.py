@@ -11,7 +11,7 @@ from harness.budget import Budget
 from harness.environment.claims import claim
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError, require
-from harness.problems.single_samples import count_least_samples, try_single_sample
+from harness.problems.single_samples import count_least_samples, try_collate_fn
 from harness.records.baselines import Reference
 from harness.records.index import RunIndex, key
 from harness.records.record import Record
@@ -51,8 +51,8 @@ def make_baseline_with(setup: Setup, settings: Settings) -> Setup:
     require(size <= setup.problem.num_samples, BATCH, "must be at most the size of the training set", size)
     # A batch size of 1 selects the problem's native kernel. A baseline that does not run it must not be tuned into it.
     smallest_without_kernel = 1 if setup.problem.kernel is None else 2
-    if size == 1 and setup.problem._has_collate_fn:
-        try_single_sample(setup.problem)
+    if size == 1:
+        try_collate_fn(setup.problem)
     smallest = 1 if _runs_kernel(baseline) else max(count_least_samples(setup.problem), smallest_without_kernel)
     require(size >= min(smallest, baseline.algorithm.batch_size), BATCH, f"must be at least {smallest}", size)
     return replace(baseline, algorithm=replace(baseline.algorithm, learning_rate=values[RATE], batch_size=size))

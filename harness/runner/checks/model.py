@@ -14,12 +14,11 @@ from harness.inspection.own_generators import generators_in_use
 from harness.inspection.traits import Traits
 from harness.problems.base import Problem
 from harness.problems.dry_runs import dry_run_model, first_samples
-from harness.problems.single_samples import count_least_samples
+from harness.problems.single_samples import count_least_samples, try_collate_fn
 from harness.runner.checks import refuse_new_run
 from harness.runner.checks.loss import check_loss
 from harness.runner.checks.sparse_tables import check_sparse_adam, check_sparse_tables
 from harness.runner.setup import Setup
-from harness.runner.single_samples import try_single_sample_if_needed
 from harness.signatures import read_signature
 from twinclock_imports.users_modules import is_ours
 
@@ -37,7 +36,8 @@ def check_model(setup: Setup) -> list[str]:
     notes += [*_check_parameters(traits), *_warn_about_generators(problem)]
     _check_sync_batch_norm(setup)
     notes += check_loss(setup)
-    try_single_sample_if_needed(setup)
+    if setup.may_pass_one_sample:
+        try_collate_fn(problem)
     if count_least_samples(problem) > 1:  # each forward pass of a step needs more than one sample
         batch_size = algorithm.count_batch_samples(problem)
         least = count_least_samples(problem) * algorithm.accumulate

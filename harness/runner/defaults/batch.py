@@ -12,6 +12,7 @@ from algorithms.parts.pipeline.schedules import PipelineSchedule
 from algorithms.parts.replica.outer import OuterAlgorithm
 from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.errors import UserError
+from harness.problems.single_samples import count_least_samples
 from harness.runner.checks import apply_checks
 from harness.runner.checks.hardware import check_devices_exist
 from harness.runner.checks.sizes import check_ranks
@@ -93,7 +94,7 @@ def _find_least_batch(setup: Setup) -> int:
     algorithm = setup.algorithm
     if not isinstance(algorithm, GradientAlgorithm):
         return algorithm.least_batch
-    least = 2 if setup.problem._has_collate_fn else setup.problem.traits.min_batch_size  # it may need two samples
+    least = 2 if setup.problem._has_collate_fn else count_least_samples(setup.problem)  # it may need two samples
     return max(algorithm.least_batch, least * algorithm.accumulate)
 
 

@@ -4,6 +4,7 @@ import math
 from dataclasses import replace
 
 from harness.core.program.program import Ending, Program
+from harness.problems.single_samples import try_collate_fn
 from harness.runner.program.evaluation_place import evaluates_on_workers, get_metric_schedule, list_steering_metrics
 from harness.runner.program.prediction import make_predicted_program
 from harness.runner.program.probe_points import plan_probes
@@ -11,7 +12,6 @@ from harness.runner.program.replay import read_replay
 from harness.runner.program.sparse_tables import find_sparse_tables
 from harness.runner.program.stream_division import count_shares, divide_stream, is_divided
 from harness.runner.setup import Setup
-from harness.runner.single_samples import try_single_sample_if_needed
 from harness.sampling.local_policies import LocalData, Sharded
 
 
@@ -23,7 +23,8 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
     """
     if setup.problem.is_fake:
         return make_predicted_program(setup)
-    try_single_sample_if_needed(setup)  # a baseline or a trial may have other batches than the checked run
+    if setup.may_pass_one_sample:  # a baseline or a trial may have other batches than the checked run
+        try_collate_fn(setup.problem)
     settings = setup.settings
     budget = settings.budget
     target = settings.target

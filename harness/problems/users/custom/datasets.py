@@ -73,7 +73,7 @@ def tokens_in(batch: tuple) -> int:
 
 
 def samples_with(
-    tokens: float, batches: Batches, has_one_shape: Callable[[], bool], can_collate_one: Callable[[], bool]
+    tokens: float, batches: Batches, has_one_shape: Callable[[], bool], can_read_one: Callable[[], bool]
 ) -> int | None:
     """Return the number of samples that hold `tokens` tokens. A stream of varying lengths is read that far.
 
@@ -88,7 +88,7 @@ def samples_with(
     if not isinstance(batches.dataset, Stream):
         return None
     # Count pairs of samples, with their padding, only if `collate_fn` cannot handle a single one.
-    size = 1 if can_collate_one() and tokens_in(batches.read([0])) else 2
+    size = 1 if can_read_one() and tokens_in(batches.read([0])) else 2
     samples = chain.from_iterable(batches.dataset.batches(_AT_ONCE))
     position = 0
     while tokens > 0:
