@@ -21,7 +21,7 @@ def interface() -> str:
     for name in twinclock.__all__:
         exported = getattr(twinclock, name)
         if isinstance(exported, type):
-            members = set(re.findall(rf"^{name}\.(\w+)", listed, re.M)) & vars(exported).keys()
+            members = set(re.findall(rf"^{name}\.(\w+)", listed, re.M)) & _list_attributes(exported)
             option = f"\n   :members: {', '.join(sorted(members))}" if members else ""
             lines.append(f".. autoclass:: twinclock.{name}{option}\n   :show-inheritance:")
             for attribute, member in re.findall(rf"^{name}\.(\w+)\.(\w+)", listed, re.M):
@@ -29,6 +29,15 @@ def interface() -> str:
         elif inspect.isfunction(exported):  # the other names are aliases of types, which the page explains
             lines.append(f".. autofunction:: twinclock.{name}")
     return "```{eval-rst}\n" + "\n\n".join(lines) + "\n```"
+
+
+def _list_attributes(exported: type) -> set[str]:
+    """Return the attributes of a class, with those of its internal base classes, which have no entry of their own."""
+    names = set(vars(exported))
+    for base in exported.__bases__:
+        if base.__name__ not in twinclock.__all__:
+            names |= _list_attributes(base)
+    return names
 
 
 def _find_class(owner: type, attribute: str) -> type:

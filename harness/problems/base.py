@@ -1,5 +1,7 @@
 """The base class of problems, which define the loss to minimise and its data.
 
+The members that describe the data are in `data.py`, and those that copy a problem for a run are in `findings.py`.
+
 A complete toy problem:
 
     @dataclass(frozen=True)
@@ -23,34 +25,30 @@ A complete toy problem:
             return {"train/loss": float(self.loss(model, torch.arange(self.num_samples)))}
 """
 
-import copy
 import inspect
-import math
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from abc import abstractmethod
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
-from dataclasses import KW_ONLY, dataclass, fields, is_dataclass, replace
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
+from typing import Any, ClassVar, Self, cast
 
-import numpy as np
 import torch
 from torch import nn
 
-from harness.data_files.user_names import format_user
-from harness.environment.sizes import LARGE_MODEL_BYTES
 from harness.errors import require
 from harness.inspection.losses.dry_runs import Inspected
 from harness.inspection.losses.finding import find_terms
 from harness.inspection.losses.terms import LossTerms
 from harness.inspection.traits import DRY_RUN_SAMPLES, Traits, find_traits
 from harness.kernels.base import Kernel
-from harness.problems.batch import Batch, Layout, Samples, read_rows
+from harness.problems.batch import Batch, Samples, read_rows
+from harness.problems.data import ProblemData
 from harness.problems.differentiating import keep_needed_autograd
-from harness.problems.dry_runs import choose_dry_run_mode, dry_run_model, get_dry_run_results, on_dry_run_device
+from harness.problems.dry_runs import choose_dry_run_mode, dry_run_model, on_dry_run_device
+from harness.problems.findings import ProblemFindings
 from harness.problems.hints import Hints, Suggestion
-from harness.problems.old_ways import OldWays
 from harness.problems.on_meta import ModelFacts
 from harness.problems.recipe import Recipe
 from harness.problems.shared_layers import examine_copies
@@ -58,28 +56,16 @@ from harness.problems.single_samples import can_read_one, seems_to_need_pairs, t
 from harness.rules import Component, Count, Positive, advisory, optional
 from harness.state.building import building_unwatched, seeded_and_watched
 from harness.state.loss_state import RankLoss
-from harness.state.model_copies import ModelCopies
 from harness.state.pretrained import tokenizer_beside
-from harness.state.random_streams import RandomStream, forked_generators
 from twinclock_imports.users_modules import is_ours
-
-if TYPE_CHECKING:
-    from harness.problems.streams.stream import Stream
-
-INSPECTED_SAMPLES = 4096  # the most samples whose labels are inspected before a run
-_OF_THE_RUN = ("_large_bytes", "_run_device", "has_test_target", "_old_ways")
-_FINDINGS = (*_OF_THE_RUN, "model_facts", "traits", "loss_terms", "_dry_runs")  # the attributes that `findings` returns
 
 
 @dataclass(frozen=True)
-class Problem(Component, ABC):
+class Problem(Component, ProblemData, ProblemFindings):
     """A function to minimise, and its data.
 
     The fields are the settings; runs with equal fields share a baseline. Data are loaded on first use and cached on
     the object, in torch tensors, so that they reach other processes through shared memory.
-
-    The object also caches its *findings*: the results of dry runs, which try the model before a run (`dry_runs.py`).
-    A run overrides some class attributes, such as `_large_bytes`, on copies of it, which `with_findings` makes.
 
     Args:
         dtype: the dtype of model and data, one of `dtypes`.
@@ -91,15 +77,8 @@ class Problem(Component, ABC):
         training_hints: further defaults for algorithms; None for none.
     """
 
-    loss_reads: ClassVar[tuple[str, ...]] = ()  # names of the cached tensors that `loss` reads; `to` moves them
     dtypes: ClassVar[tuple[str, ...]] = ("float32", "float64")
     merges_adapters: ClassVar[bool] = False  # whether the model's adapters are also saved merged into the weights
-    _weights_file: ClassVar[Path | None] = None  # the file that the setting `weights.load` names
-    _large_bytes: ClassVar[int] = LARGE_MODEL_BYTES  # the setting `weights.large_bytes`
-    _run_device: ClassVar[str] = "cpu"  # a device of the run's workers that this process can use too
-    _old_ways: ClassVar[OldWays] = OldWays()  # what a resumed run does as an earlier release did
-    _reads_whole_test_set: ClassVar[bool] = False  # see `_copy_for_summary`
-    has_test_target: ClassVar[bool] = False  # whether the run's target is a metric of the test set
     counting = "auto"  # "always" counts labels even if no inspected sample ignores any (docs/reference/models.md)
 
     dtype: str
@@ -125,81 +104,20 @@ class Problem(Component, ABC):
         rule = f"must be {', '.join(self.dtypes[:-1])} or {self.dtypes[-1]}"
         require(self.dtype in self.dtypes, "problem.dtype", rule, self.dtype)
 
-    def starting_from(self, path: Path | None) -> Self:
-        """Return a copy of the problem whose `build_model` loads the weights of a safetensors file."""
-        started = copy.copy(self)
-        started.__dict__["_weights_file"] = path
-        return started
-
-    def large_from(self, size_bytes: int) -> Self:
-        """Return a copy of the problem whose model counts as large if its parameters have at least `size_bytes`."""
-        return self.with_findings({"_large_bytes": size_bytes})
-
-    def _copy_with_old_ways(self, old_ways: OldWays) -> Self:
-        """Return the problem of a resumed run, which keeps this behaviour of an earlier release."""
-        if old_ways == self._old_ways:
-            return self
-        problem = self
-        if old_ways.keeps_wrappers and self._model_copies.had_wrappers:  # the dry runs so far have found other names
-            settings = {name: value for name, value in self.findings().items() if name in _OF_THE_RUN}
-            problem = replace(self).starting_from(self._weights_file).with_findings(settings)
-        return problem.with_findings({"_old_ways": old_ways})
-
-    def copy_with_test_target(self) -> Self:
-        """Return a copy of the problem whose curves use more of its test set (evaluation/tested_samples.py)."""
-        return self.with_findings({"has_test_target": True})
-
-    def _copy_for_summary(self) -> Self:
-        """Return a copy of the problem that evaluates the final model (evaluation/tested_samples.py)."""
-        return self.with_findings({"_reads_whole_test_set": True})
-
     @property
     def _has_partial_curves(self) -> bool:
         """Whether `evaluate` leaves out test samples that it reads in a `_copy_for_summary`."""
         return False
 
-    def for_workers_on(self, device: str) -> Self:
-        """Return a copy of the problem whose dry runs may use the kind of device that the run's workers use."""
-        return self if device == self._run_device else self.with_findings({"_run_device": device})
-
-    def without_data(self) -> Self:
-        """Return a copy of the problem without its loaded data, but with its `findings`."""
-        return replace(self).starting_from(self._weights_file).with_findings(self.findings())
-
-    def findings(self) -> dict[str, Any]:
-        """Return the results of dry runs and their settings, so that no other rank has to repeat them."""
-        return {name: vars(self)[name] for name in _FINDINGS if name in vars(self)}
-
-    def with_findings(self, findings: Mapping[str, Any]) -> Self:
-        """Return a copy of the problem with the result of `findings` from another copy."""
-        informed = copy.copy(self)
-        informed.__dict__.update(findings)
-        return informed
-
     def without_kernel(self) -> Self:
         """Return a copy of the problem without its native kernel, which a GPU cannot run."""
         loaded = {name: getattr(self, name) for name in self.loss_reads}  # some of these tensors come from the kernel
-        bare = copy.copy(self)
-        bare.__dict__.update(loaded, kernel=None)
-        return bare
+        return self.with_findings(loaded | {"kernel": None})
 
     def to(self, device: torch.device) -> Self:
         """Return the problem with the data that `loss` reads on a device. Its models must be on that device too."""
         self.traits, self.loss_terms  # noqa: B018 - reading them does their dry runs while the data are on the CPU
-        data_on_device = self._data_on(device)
-        moved = copy.copy(self)
-        moved.__dict__.update(data_on_device)
-        return moved
-
-    def _data_on(self, device: torch.device) -> dict[str, Any]:
-        if self.has_rows:
-            self._first_row  # noqa: B018 - cached while the data are on the CPU
-        return {name: _move_tensors(getattr(self, name), device) for name in self.loss_reads}
-
-    @property
-    @abstractmethod
-    def num_samples(self) -> int:
-        """The size of the training set, which is one epoch."""
+        return self.with_findings(self._data_on(device))
 
     @property
     def is_fake(self) -> bool:
@@ -210,10 +128,6 @@ class Problem(Component, ABC):
     def model_facts(self) -> ModelFacts:
         """The sizes of the model's parameters; zeros for fake tensors."""
         return ModelFacts() if self.is_fake else examine_copies(self)
-
-    @property
-    def _model_copies(self) -> ModelCopies:
-        return ModelCopies(get_dry_run_results(self), self._large_bytes)
 
     @property
     def is_large(self) -> bool:
@@ -230,39 +144,13 @@ class Problem(Component, ABC):
         return torch.device(choose_dry_run_mode(self).device)
 
     @property
-    def tokens_per_sample(self) -> int | None:
-        """The number of tokens per sample, over which the loss is averaged; None if samples are not text."""
-        return None
-
-    def samples_with(self, tokens: float) -> int | None:
-        """Return the number of samples that together hold `tokens` tokens, rounded up; None if that is unknown."""
-        return math.ceil(tokens / self.tokens_per_sample) if self.tokens_per_sample else None
-
-    @cached_property
-    def training_stream(self) -> Stream | None:
-        """The training set if it is iterable-only, else None. Indices are then stream positions, across epochs."""
-        return None
-
-    @property
     def flops_per_sample(self) -> float | None:
         """The floating-point operations of a forward and backward pass per sample; None if unknown."""
         return None
 
-    def data_version(self) -> str:
-        """Return a string that identifies the data beyond the settings, such as the time stamps of files.
-
-        Only runs on the same version share a baseline.
-        """
-        return ""
-
     def model_size(self) -> tuple[int, str] | None:
         """Return the model's size in bytes and the reason for it, if the data determine the size; else None."""
         return None
-
-    @property
-    def knows_epoch(self) -> bool:
-        """Whether `num_samples` counts the problem's data. A prediction reports the time of an epoch only then."""
-        return True
 
     def suggest_defaults(self) -> list[Suggestion]:
         """Return values for the problem's own settings that suit its data better than those in its file."""
@@ -299,24 +187,9 @@ class Problem(Component, ABC):
         """Whether the user has written the code of the model or the data, rather than a library."""
         return self.runs_user_code
 
-    @property
-    def _has_collate_fn(self) -> bool:
-        """Whether a user's function makes the batches, to which checks must pass at least two samples."""
-        return False
-
     def _can_read_one(self) -> bool:
         """Return whether a batch of one sample can be read, which only a `collate_fn` may prevent."""
         return can_read_one(self)
-
-    @property
-    def _inert_settings(self) -> tuple[str, ...]:
-        """The names of the settings for reading files (`reading_option`) that have no effect in this problem."""
-        return ()
-
-    @property
-    def _loads_quickly(self) -> bool:
-        """Whether the training set is known to load so quickly that `result.model` may load it for a check."""
-        return False
 
     @cached_property
     def traits(self) -> Traits:
@@ -362,21 +235,6 @@ class Problem(Component, ABC):
     def _use_eval_mode(self) -> AbstractContextManager[None]:
         """Return a context in which `loss` is that of an evaluation, if it is an object which may have state."""
         return nullcontext()
-
-    def samples_to_inspect(self) -> torch.Tensor:
-        """Return the samples whose labels are inspected before a run, in order. Dry runs take the first four."""
-        count = min(self._num_at_hand, INSPECTED_SAMPLES)
-        order = torch.randperm(count, generator=torch.Generator().manual_seed(0))
-        return order * self._num_at_hand // count  # spreads them evenly over the samples
-
-    @property
-    def _num_at_hand(self) -> int:
-        """The number of samples that a check may read. Of a stream, these are only the first."""
-        return self.num_samples if self.training_stream is None else len(self.training_stream)
-
-    def _pick_first(self, count: int) -> torch.Tensor:
-        """Return the indices of a batch for a check. As in a DataLoader's, none repeats if there are enough samples."""
-        return torch.arange(count, dtype=torch.int32) % self._num_at_hand
 
     @abstractmethod
     def loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
@@ -425,90 +283,15 @@ class Problem(Component, ABC):
         """
         raise NotImplementedError(f"{type(self).__name__} has no method `evaluate_ensemble`")
 
-    def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
-        """Return the rows of a batch: all data that `loss` needs, with samples along each tensor's first dimension.
-
-        Loader processes read these rows ahead, and data servers send them. The indices are on the CPU, unless a worker
-        gathers from `loss_reads` on its GPU. If rows differ in length, data servers need `layout` and `part` too.
-        """
-        raise NotImplementedError(f"{type(self).__name__} has no method `gather`")
-
-    @property
-    def has_rows(self) -> bool:
-        """Whether the problem has a method `gather`."""
-        return type(self).gather is not Problem.gather
-
     def rows_of(self, samples: Samples) -> tuple[torch.Tensor, ...]:
         """Return the rows of a batch: the rows received from a data server, or the rows that the indices select."""
         return samples.rows if isinstance(samples, Batch) else read_rows(self, samples)
-
-    @property
-    def may_augment(self) -> bool:
-        """Whether `gather` may draw from the global generators."""
-        return not is_ours(type(self).gather.__module__)
-
-    def read(self, samples: torch.Tensor, stream: RandomStream | None) -> tuple[torch.Tensor, ...]:
-        """Return `gather(samples)`, drawing any augmentation from `stream`, so that all processes get the same rows."""
-        if stream is None:
-            return self.gather(samples)
-        with stream.once(), torch.autocast("cpu", enabled=False) if torch.is_autocast_enabled("cpu") else nullcontext():
-            return self.gather(samples)
-
-    def for_loaders(self) -> Self:
-        """Return the problem with its data loaded, which loader processes then share."""
-        _ = self.num_samples  # loads the data
-        return self
 
     def as_batch(self, rows: tuple[torch.Tensor, ...], size: int) -> Batch:
         """Return the rows of this many samples as a batch that `loss` takes."""
         return Batch(self, rows, size)
 
-    def layout(self, samples: torch.Tensor) -> Layout:
-        """Return the shapes and dtypes of `gather(samples)`, without reading these rows."""
-        return [((len(samples), *row.shape[1:]), row.dtype) for row in self._first_row]
-
-    def part(self, rows: tuple[torch.Tensor, ...], start: int, stop: int) -> tuple[torch.Tensor, ...]:
-        """Return the rows of samples start .. stop - 1 of a batch."""
-        return tuple(row[start:stop] for row in rows)
-
-    @cached_property
-    def _first_row(self) -> tuple[torch.Tensor, ...]:
-        with forked_generators():  # augmentation must not draw from a rank's random stream here
-            return self.gather(torch.zeros(1, dtype=torch.int32))
-
-    @cached_property
-    def labels(self) -> torch.Tensor | None:
-        """The labels of all training samples, shape (samples,), by which data can be split unevenly; None if none."""
-        return None
-
-    @cached_property
-    def user_of_sample(self) -> np.ndarray | None:
-        """The user that each training sample comes from, as numbers or texts, shape (samples,); None if unknown.
-
-        A sample without a user has "", None or NaN, and cannot be split by user.
-        """
-        return None
-
-    def list_training_users(self) -> list[str]:
-        """Return the id of each distinct value of `user_of_sample`, in the order of `numpy.unique`."""
-        assert self.user_of_sample is not None
-        return list(map(format_user, np.unique(self.user_of_sample).tolist()))
-
-    def list_all_users(self) -> list[str]:
-        """Return the ids of the training users, and of those whose samples the problem itself has held out."""
-        return self.list_training_users()
-
     @cached_property
     def kernel(self) -> Kernel | None:
         """The native per-sample SGD kernel on the flat model; None if the problem has none."""
         return None
-
-
-def _move_tensors(value: Any, device: torch.device) -> Any:
-    """Move a tensor, or the tensors in a tuple or dataclass, to a device. Other values are returned unchanged."""
-    if isinstance(value, tuple):
-        return tuple(_move_tensors(part, device) for part in value)
-    if is_dataclass(value) and not isinstance(value, type):
-        moved = {field.name: _move_tensors(getattr(value, field.name), device) for field in fields(value)}
-        return replace(value, **moved)
-    return value.to(device) if isinstance(value, torch.Tensor) else value

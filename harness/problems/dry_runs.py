@@ -58,7 +58,7 @@ class DryRunMode(NamedTuple):
     shares_activations: bool = False
 
 
-def get_dry_run_results(problem: Problem) -> dict[tuple, Any]:
+def get_dry_run_results(problem: object) -> dict[tuple, Any]:
     """Return the table in which a problem keeps the results of its dry runs."""
     return vars(problem).setdefault("_dry_runs", {})
 

@@ -1,1 +1,1 @@
-"""`problem=custom`: the problem (`supervised`), its `datasets`, `batches` and `modules`, and its `evaluation`."""
+"""`problem=custom`: the problem (`supervised`), its `datasets`, `batches`, `rows`, `modules` and `evaluation`."""

@@ -2,14 +2,22 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
+import numpy as np
 from torch.utils.data import TensorDataset
 
 from harness.data_files.user_names import name_user
 from harness.errors import UserError, require
-from harness.problems.named.targets import Target, reported
+from harness.problems.dry_runs import cached_on_problem, get_dry_run_results
+from harness.problems.named.targets import Target, imported, make_function, reported
+from harness.problems.users.custom.own_loss import OWN
 from harness.state.batch_objects import is_batch_object
+from harness.state.building import unwatched
+from harness.state.random_streams import forked_generators
+
+if TYPE_CHECKING:
+    from harness.problems.users.custom.supervised import Supervised
 
 _FIELD = "problem.user"
 _PROBED = 32  # the number of samples on which a function is tried
@@ -38,6 +46,16 @@ class UserPart(NamedTuple):
         if isinstance(self.key, str):
             return getattr(sample, self.key, None)
         return sample[self.key] if len(sample) == self.num_parts else None
+
+
+def get_user_part(problem: Supervised, name: str, dataset: Any) -> UserPart | None:
+    """Return the part that `problem.user` names. The training set decides, since a test set may lack it."""
+    if name != "dataset":
+        return problem._batches().user
+    results = get_dry_run_results(problem)  # cached there, so that the dataset of `for_loaders` is not read again
+    if ("user part",) not in results:
+        results["user part",] = find_user_part(problem.user, dataset, [*problem.inputs, problem.target])
+    return results["user part",]
 
 
 def find_user_part(user: Target | int, dataset: Any, taken: Sequence[int | str | None]) -> UserPart | None:
@@ -84,6 +102,19 @@ def _list_parts(sample: Any) -> str:
     return f"an attribute of the {type(sample).__name__}"
 
 
+def read_users(problem: Supervised) -> np.ndarray:
+    """Return the name of each training sample's user."""
+    batches = problem._batches()
+    find_user = batches.user or _make_user_function(problem)
+    with forked_generators(problem.seed), reported(f"{_FIELD} has failed", "let it return a sample's user"):
+        return np.array(list_users(batches.dataset, find_user))
+
+
+def _make_user_function(problem: Supervised) -> Callable:
+    assert not isinstance(problem.user, int)
+    return make_function(imported(problem.user, _FIELD), _FIELD)
+
+
 def list_users(dataset: Any, find_user: Callable[[Any], Any] | UserPart) -> list[str]:
     """Return the name of each sample's user, or "" for a sample without one."""
     if isinstance(find_user, UserPart):
@@ -91,6 +122,20 @@ def list_users(dataset: Any, find_user: Callable[[Any], Any] | UserPart) -> list
             return list(map(name_user, dataset.tensors[int(find_user.key)].tolist()))
         find_user = find_user.read
     return [name_user(find_user(dataset[index])) for index in range(len(dataset))]
+
+
+@cached_on_problem
+def check_user(problem: Supervised) -> None:
+    """Refuse a function `problem.user` that reads the part of a sample which would become the target."""
+    guesses_target = problem.target is None and problem.loss_ != OWN
+    if not problem._has_user or not guesses_target or problem.is_fake:
+        return
+    with unwatched():
+        batches = problem._batches()
+    if batches.user is None:
+        find_user = _make_user_function(problem)
+        with forked_generators(problem.seed):
+            check_last_part(batches.dataset, find_user, batches.collate_fn)
 
 
 def check_last_part(dataset: Any, find_user: Callable[[Any], Any], collate_fn: Callable | None) -> None:

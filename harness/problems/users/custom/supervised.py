@@ -1,10 +1,9 @@
 """A problem that needs no subclass: a YAML file names a model, a dataset and a loss."""
 
-import ast
 import copy
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, ClassVar, Literal, Self, override
@@ -15,20 +14,17 @@ from torch import nn
 from torch.utils.data import TensorDataset
 
 from harness.environment.torch_private import (
-    TreeSpec,
     _disable_current_modes,
-    tree_structure,
-    tree_unflatten,
 )
 from harness.errors import Unfit, UserError, require
 from harness.inspection.losses.reductions import outside_of_loss
 from harness.problems.batch import Layout, Samples
 from harness.problems.differentiating import keep_needed_autograd
 from harness.problems.dry_runs import cached_on_problem, get_dry_run_results, on_dry_run_device
-from harness.problems.evaluation.classes import MeanOutput, MeanProbability, subset
+from harness.problems.evaluation.classes import MeanOutput, MeanProbability
 from harness.problems.layered import Layered
 from harness.problems.named.metrics import build_metrics
-from harness.problems.named.targets import Target, imported, make_function, reported
+from harness.problems.named.targets import Target, imported, make_function
 from harness.problems.streams.stream import Stream
 from harness.problems.users.custom.batches import Batches
 from harness.problems.users.custom.casts import Caster
@@ -39,14 +35,14 @@ from harness.problems.users.custom.first_batch import try_first_batch
 from harness.problems.users.custom.losses import Losses, use_eval_mode
 from harness.problems.users.custom.modules import build_on_cpu, build_on_meta
 from harness.problems.users.custom.own_loss import OWN, Choices, call_with_targets, own_loss
-from harness.problems.users.custom.sample_users import UserPart, check_last_part, find_user_part, list_users
+from harness.problems.users.custom.rows import get_nesting, has_one_shape, nest_rows, read_labels
+from harness.problems.users.custom.sample_users import check_user, get_user_part, read_users
 from harness.rules import Count, Natural, optional
-from harness.state.batch_objects import find_tensors, has_own_nesting, refuse_objects, unwrap_row
+from harness.state.batch_objects import find_tensors, refuse_objects
 from harness.state.building import unwatched
 from harness.state.loss_state import RankLoss
 from harness.state.random_streams import forked_generators
 
-_PROBED = 64  # the number of samples whose shapes are compared
 _QUICK_LOAD_S = 2.0  # the limit of `_loads_quickly`
 
 
@@ -61,9 +57,7 @@ class _PerProcess(dict):
 class Supervised(Layered):
     """`loss(model(inputs), target)`, or the model's own loss. Samples are read whenever a batch needs them.
 
-    conf/problem/custom.yaml describes the settings. A batch's *rows* are its tensors as a flat list: the inputs, then
-    the targets. `_nest_rows` restores the nesting that the model and the loss expect. A batch that is nested in
-    another way than the first one has a further row, its `Nesting`.
+    conf/problem/custom.yaml describes the settings.
     """
 
     dtypes: ClassVar[tuple[str, ...]] = ("bfloat16", "float32", "float64")
@@ -99,7 +93,7 @@ class Supervised(Layered):
     @cached_property
     @override
     def num_samples(self) -> int:
-        self._check_user()
+        check_user(self)
         if not self.is_fake:
             for name in ("dataset", "test_dataset") if self.test_dataset else ("dataset",):
                 try_first_batch(self, name)
@@ -160,7 +154,7 @@ class Supervised(Layered):
         """Return the tensors of a batch, on the device of the indices: the inputs, then the targets."""
         batches = self._batches()
         indices = samples.tolist()
-        rows = batches.read_columns(indices) if batches.columns else batches.read_leaves(indices, self._usual_nesting)
+        rows = batches.read_columns(indices) if batches.columns else batches.read_leaves(indices, get_nesting(self))
         return tuple([row if samples.is_cpu and row.is_cpu else row.to(samples.device) for row in rows])
 
     @property
@@ -180,7 +174,7 @@ class Supervised(Layered):
         rows = outside_of_loss(self.rows_of, samples)
         if self._batches().columns:  # nothing is nested, and pytrees would add a tenth to a small step
             return self._compute_batch(model, tuple(rows[:-1]), {}, rows[-1])[0]
-        return self._compute_batch(model, *self._nest_rows(rows))[0]
+        return self._compute_batch(model, *nest_rows(self, rows))[0]
 
     @override
     def objective(self, outputs: Any, targets: Any) -> torch.Tensor:
@@ -282,76 +276,27 @@ class Supervised(Layered):
     @cached_property
     @override
     def labels(self) -> torch.Tensor | None:
-        if _pick_labels(self._first_row).shape != (2,):  # the targets of two samples are not one label each
-            return None
-        listed: Any = getattr(self._batches().dataset, "targets", ())  # torchvision's datasets have this attribute
-        if len(listed) == self.num_samples and not isinstance(listed[0], str):
-            return torch.as_tensor(listed)
-        # Batches have an even size, since a `collate_fn` may need pairs. An odd set repeats its first sample.
-        in_pairs = torch.arange(self.num_samples + self.num_samples % 2) % self.num_samples
-        batch_size = min(_PROBED, max(2, self.num_samples // 2 * 2))
-        labels = []
-        with forked_generators(self.seed):
-            for part in in_pairs.split(batch_size):
-                labels.append(_pick_labels(self.gather(part)))
-                if labels[-1].shape != part.shape:  # each sample may have a tensor of its own, as in detection
-                    return None
-        return torch.cat(labels)[: self.num_samples]
+        return read_labels(self)
 
     @cached_property
     @override
     def user_of_sample(self) -> np.ndarray | None:
         if not self._has_user or self.training_stream is not None:
             return None
-        batches = self._batches()
-        find_user = batches.user or self._make_user_function()
-        with forked_generators(self.seed), reported("problem.user has failed", "let it return a sample's user"):
-            return np.array(list_users(batches.dataset, find_user))
+        return read_users(self)
 
     @property
     def _has_user(self) -> bool:
         return self.user == 0 or bool(self.user)  # 0 is a position in a sample
 
-    def _make_user_function(self) -> Callable:
-        assert not isinstance(self.user, int)
-        return make_function(imported(self.user, "problem.user"), "problem.user")
-
-    @cached_on_problem
-    def _check_user(self) -> None:
-        """Refuse a function `problem.user` that reads the part of a sample which would become the target."""
-        guesses_target = self.target is None and self.loss_ != OWN
-        if not self._has_user or not guesses_target or self.is_fake:
-            return
-        with unwatched():
-            batches = self._batches()
-        if batches.user is None:
-            find_user = self._make_user_function()
-            with forked_generators(self.seed):
-                check_last_part(batches.dataset, find_user, batches.collate_fn)
-
-    def _find_user_part(self, name: str, dataset: Any) -> UserPart | None:
-        """Return the part that `problem.user` names. The training set decides, since a test set may lack it."""
-        if name != "dataset":
-            return self._batches().user
-        results = get_dry_run_results(self)  # cached there, so that the dataset of `for_loaders` is not read again
-        if ("user part",) not in results:
-            results["user part",] = find_user_part(self.user, dataset, [*self.inputs, self.target])
-        return results["user part",]
-
     def _shape_lazy_layers_(self, model: nn.Module) -> None:
         with forked_generators(self.seed), _disable_current_modes():
             rows = self.gather(self._pick_first(2))  # `.squeeze()` would drop a batch of one
-        args, kwargs, _ = self._nest_rows([row.clone() for row in rows])
+        args, kwargs, _ = nest_rows(self, [row.clone() for row in rows])
         if self.loss_ == OWN:
             call_with_targets(model, args, kwargs)
         else:
             model(*args, **kwargs)
-
-    def _nest_rows(self, rows: Sequence[Any]) -> Any:
-        """Return the model's positional arguments, its keyword arguments and the targets, given a batch's rows."""
-        if has_own_nesting(rows):
-            return tree_unflatten(list(map(unwrap_row, rows[:-1])), rows[-1].value)
-        return tree_unflatten(list(map(unwrap_row, rows)), self._usual_nesting)
 
     @keep_needed_autograd
     def _compute_batch(
@@ -394,7 +339,7 @@ class Supervised(Layered):
                     get_dry_run_results(self).setdefault(("load_s", name), time.perf_counter() - began_s)
                 batches = Batches(dataset, field, collate_fn, self.inputs, self.target, dtype, self.loss_ == OWN)
                 if self._has_user:
-                    batches = replace(batches, user=self._find_user_part(name, dataset))
+                    batches = replace(batches, user=get_user_part(self, name, dataset))
                 self._made[name] = batches
         return self._made[name]
 
@@ -425,28 +370,6 @@ class Supervised(Layered):
         """This process's objects: `Batches` by dataset name, `Losses` by device, "metrics", "nesting" and so on."""
         return _PerProcess()
 
-    @property
-    def _usual_nesting(self) -> TreeSpec:
-        """The nesting of the first batch, which all rows without a `Nesting` have."""
-        if "nesting" not in self._made:
-            try:
-                self._made["nesting"] = tree_structure(ast.literal_eval(self._describe_first_nesting()))
-            except ValueError, SyntaxError:  # it has a class, such as a named tuple, which each process imports itself
-                self._made["nesting"] = self._read_first_nesting()
-        return self._made["nesting"]
-
-    @cached_on_problem
-    def _describe_first_nesting(self) -> str:
-        """Return the first batch as text, with 0 for each tensor. Another process may get its keys in another order."""
-        nesting = self._read_first_nesting()
-        with suppress(Exception):  # the user's own containers may refuse numbers
-            return repr(tree_unflatten([0] * nesting.num_leaves, nesting))
-        return ""
-
-    def _read_first_nesting(self) -> TreeSpec:
-        with forked_generators(self.seed), _disable_current_modes() if self.is_fake else nullcontext():
-            return tree_structure(self._batches().read([0, 1 % self._num_at_hand]))
-
     @cached_property
     def _first_row(self) -> tuple[torch.Tensor, ...]:
         """The rows of a batch of the first two samples."""
@@ -456,21 +379,7 @@ class Supervised(Layered):
     @cached_property
     def _has_one_shape(self) -> bool:
         """Whether the batches of some probed samples differ in shape only by their first dimension, the batch size."""
-        probed = subset(self._num_at_hand, _PROBED, self.seed)
-        with forked_generators(self.seed):
-            batches = [self._pick_first(4)]  # a second size tells the batch dimension from others
-            if self.collate_fn:  # padding hides a short sample beside a longer one, so pair those of similar sizes
-                probed = torch.tensor(sorted(probed.tolist(), key=self._batches().measure_sample))
-            for samples in (*batches, *torch.stack([probed, probed.roll(1)], 1)):  # then pairs of probed samples
-                shapes = [(len(samples), *row.shape[1:]) for row in self._first_row]
-                if [row.shape for row in self.gather(samples)] != shapes:
-                    return False
-        return True
-
-
-def _pick_labels(rows: Sequence[Any]) -> Any:
-    """Return the last part of a batch's targets."""
-    return rows[-2 if has_own_nesting(rows) else -1]
+        return has_one_shape(self)
 
 
 def _unwrap_logits(outputs: Any) -> Any:

@@ -11,8 +11,6 @@ from torch import nn
 from torch.nn import functional as F
 from torch.utils.data import TensorDataset
 
-from harness.problems import base
-
 _drawn = torch.Generator().manual_seed(5)
 INPUTS, VALUES = torch.randn(2, SAMPLES, 4, generator=_drawn, dtype=torch.float64)
 CLASSES = torch.randint(4, (SAMPLES,), generator=_drawn)
@@ -88,7 +86,7 @@ def test_the_loss_includes_tasks_that_never_occur_in_the_same_batch():
 
 
 def test_a_loss_term_that_the_dry_run_has_not_seen_stops_the_run(monkeypatch):
-    monkeypatch.setattr(base, "INSPECTED_SAMPLES", 4)
+    monkeypatch.setattr("harness.problems.data.INSPECTED_SAMPLES", 4)
     targets = VALUES.masked_fill(~RARE[:, None] & (torch.arange(4) == 0), torch.nan)
     data = [*zip(INPUTS, targets, strict=True)]
     with pytest.raises(AssertionError, match=r"was not computed in the dry runs.*problem\.counting=never"):

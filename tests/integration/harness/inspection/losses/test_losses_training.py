@@ -29,7 +29,6 @@ from torch.nn import functional as F
 from torch.utils.data import TensorDataset
 
 from harness.errors import UserError
-from harness.problems import base
 from harness.problems.base import Problem
 
 SLOW = pytest.mark.slow
@@ -125,7 +124,7 @@ class Hidden(torch.utils.data.Dataset):
 
 
 def test_an_ignored_label_that_was_not_inspected_stops_the_run_or_is_counted(monkeypatch):
-    monkeypatch.setattr(base, "INSPECTED_SAMPLES", 4)
+    monkeypatch.setattr("harness.problems.data.INSPECTED_SAMPLES", 4)
     data = padded([TOKENS] * (SAMPLES - 1) + [2])
     with pytest.raises(AssertionError, match=r"set problem\.counting=always"):
         SPLITS["all_reduce"](by_twinclock, problem_of(tagger(), Hidden(data), tokens))

@@ -19,6 +19,7 @@ from harness.errors import Unfit, UserError
 from harness.problems.batch import packed
 from harness.problems.old_ways import OldWays
 from harness.problems.single_samples import count_least_samples
+from harness.problems.users.custom.rows import nest_rows
 from harness.runner.checks import continues_stored_work
 from harness.runner.program.making import make_program
 from harness.state.compiled import compile_parts_, has_wrappers, is_compiled, remove_wrappers_
@@ -83,8 +84,8 @@ def test_a_process_takes_the_usual_order_of_keys_from_the_first_one() -> None:
     other = first.without_data()
     other._batches().dataset.reverse()
     other._batches().dataset[0] = dict(reversed(first._batches().dataset[0].items()))
-    assert other._nest_rows(rows)[1].keys() == {"left", "right"}
-    assert other._nest_rows(rows)[1]["left"] is rows[0]
+    assert nest_rows(other, rows)[1].keys() == {"left", "right"}
+    assert nest_rows(other, rows)[1]["left"] is rows[0]
 
 
 def test_a_batch_with_its_own_nesting_is_not_sent_as_plain_tensors() -> None:
