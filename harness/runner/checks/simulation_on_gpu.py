@@ -36,13 +36,18 @@ def keep_host_work_on_cpu(setup: Setup) -> Findings:
         return []
     assert isinstance(setup.hardware, Simulated)
     if setup.algorithm.needs_shared_memory:
-        reason = f"the workers of algorithm={setup.choices['algorithm']} share a model in the host's memory"
+        note = (
+            f"hardware.values_on=cuda has no effect, since the workers of algorithm={setup.choices['algorithm']} "
+            "share a model in the host's memory: a number of threads may help"
+        )
     elif setup.algorithm.releases_gil(setup.problem) or _takes_native_passes(setup):
-        reason = f"problem={setup.choices['problem']} runs a native kernel on CPUs"
+        note = (
+            f"hardware.values_on=cuda has no effect, since problem={setup.choices['problem']} "
+            "runs a native kernel on CPUs: a number of threads may help"
+        )
     else:
         return []
-    on_cpu = replace(setup, hardware=replace(setup.hardware, values_on=1))
-    return [on_cpu, f"hardware.values_on=cuda has no effect, since {reason}: a number of threads may help"]
+    return [replace(setup, hardware=replace(setup.hardware, values_on=1)), note]
 
 
 def _takes_native_passes(setup: Setup) -> bool:
@@ -60,12 +65,18 @@ def check_replicas_fit(setup: Setup) -> Findings:
         return []
     smaller_runs = _list_smaller_runs(setup)
     num_fitting = bisect_left(smaller_runs, True, key=lambda smaller: not _fits(smaller))
-    fix = "use a smaller model or batch"
     if num_fitting:
-        fix = f"set hardware.num_workers={smaller_runs[num_fitting - 1].num_workers}, the most that fit"
-    cause = f"{num_workers} workers with a model of {model_bytes / 1e9:.3g} GB do not fit into the GPU"
-    room = f"of which {free_bytes / 1e9:.3g} GB are free"
-    raise UserError(f"with hardware.values_on=cuda, {cause}, {room}: {fix}, or compute with hardware.values_on=1")
+        raise UserError(
+            f"with hardware.values_on=cuda, {num_workers} workers with a model of {model_bytes / 1e9:.3g} GB "
+            f"do not fit into the GPU, of which {free_bytes / 1e9:.3g} GB are free: "
+            f"set hardware.num_workers={smaller_runs[num_fitting - 1].num_workers}, the most that fit, "
+            "or compute with hardware.values_on=1"
+        )
+    raise UserError(
+        f"with hardware.values_on=cuda, {num_workers} workers with a model of {model_bytes / 1e9:.3g} GB "
+        f"do not fit into the GPU, of which {free_bytes / 1e9:.3g} GB are free: "
+        "use a smaller model or batch, or compute with hardware.values_on=1"
+    )
 
 
 def _count_free_bytes() -> int:

@@ -27,16 +27,21 @@ def verdict(result: Result) -> str:
         return f"not run: {result.skipped}"
     phrases = [f"FAILED: {sentence}" for sentence, _ in result.failures]
     if result.difference is not None:
-        gpus = "one GPU" if result.num_gpus == 1 else f"{result.num_gpus} GPUs"
-        sharing = f" with {result.num_ranks} ranks on {gpus}" if result.shares_gpus else ""
-        outcome = "agree" if result.difference <= TOLERANCE else "DIFFER"
-        phrases += [f"values {outcome} ({result.difference:.0e}){sharing}"]
+        phrases += _describe_values(result, result.difference)
     if "real" in result.rates:
-        alone = " with one worker" if result.shares_gpus else ""
-        phrases += [f"{written(result.rates['real'])} samples/s{alone}"]
+        rate = written(result.rates["real"])
+        phrases += [f"{rate} samples/s with one worker" if result.shares_gpus else f"{rate} samples/s"]
     if "real" in result.rates and "predicted" in result.rates:
         phrases += [f"predicted time {signed(result.rates['real'] / result.rates['predicted'] - 1)}"]
     return "; ".join(phrases)
+
+
+def _describe_values(result: Result, difference: float) -> Iterator[str]:
+    yield f"values agree ({difference:.0e})" if difference <= TOLERANCE else f"values DIFFER ({difference:.0e})"
+    if result.shares_gpus and result.num_gpus == 1:
+        yield f"compared with {result.num_ranks} ranks on one GPU"
+    elif result.shares_gpus:
+        yield f"compared with {result.num_ranks} ranks on {result.num_gpus} GPUs"
 
 
 def report(machine: Machine, results: Sequence[Result]) -> str:
