@@ -10,6 +10,7 @@ from torch.distributed.tensor import Replicate, Shard, empty
 from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.nn.attention.flex_attention import BlockMask, create_block_mask, flex_attention
 from torch.nn.attention.varlen import varlen_attn
+from torch.nn.utils.rnn import pack_padded_sequence, pad_packed_sequence
 from torch.utils.checkpoint import checkpoint
 
 torch.cuda.set_device(RANK)
@@ -123,6 +124,18 @@ def check_packed_sequences_see_only_themselves():
     output = varlen_attn(*tensors, starts, starts, 14, 14, window_size=(-1, 0))
     expected = formula(*(it.transpose(0, 1) for it in tensors), attn_mask=(is_second[:, None] == is_second).tril())
     same_with_gradients(output, expected.transpose(0, 1), tensors, 1e-2)
+
+
+def check_a_recurrent_layer_takes_a_packed_sequence():
+    layer = torch.nn.LSTM(3, 4, bidirectional=True).double()
+    inputs = torch.randn(5, 3, 3, dtype=torch.float64, requires_grad=True)
+    gradients = []
+    for device in ("cpu", "cuda"):
+        packed = pack_padded_sequence(inputs.to(device), [2, 5, 3], enforce_sorted=False)
+        outputs, lengths = pad_packed_sequence(layer.to(device)(packed)[0])
+        assert packed.batch_sizes.is_cpu and lengths.is_cpu and outputs.device.type == device
+        gradients += torch.autograd.grad(outputs.square().sum(), inputs)
+    torch.testing.assert_close(*gradients)
 
 
 def check_flex_attention_computes_the_formula():

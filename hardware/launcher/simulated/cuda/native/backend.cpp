@@ -18,6 +18,7 @@ bool is_computed_here(const c10::OperatorHandle& op) {
   if (name.rfind("aten::", 0) != 0) return false;
   if (op.hasKernelForDispatchKey(c10::DispatchKey::CUDA)) return true;  // a real kernel must never get the host's bytes
   if (name == "aten::_pin_memory" || name == "aten::is_pinned" || name == "aten::record_stream") return false;
+  if (name == "aten::_pack_padded_sequence") return false;  // torch's own code leaves its batch sizes on the CPU
   if (op.hasKernelForDispatchKey(c10::DispatchKey::CPU)) return true;
   for (const auto& argument : op.schema().arguments())
     if (argument.alias_info() != nullptr && !argument.alias_info()->isWrite()) return false;

@@ -122,8 +122,7 @@ inline bool takes_strangers(const std::string& name) {
   if (name == "aten::index") return true;  // but not index_select, index_add and the like
   for (const char* beginning :
        {"aten::copy_", "aten::_copy_from", "aten::index_put", "aten::_index_put", "aten::_unsafe_index",
-        "aten::_foreach_copy", "aten::set_", "aten::_amp", "aten::_fused", "aten::resize", "aten::_pack_padded",
-        "aten::_ctc_loss"})
+        "aten::_foreach_copy", "aten::set_", "aten::_amp", "aten::_fused", "aten::resize", "aten::_ctc_loss"})
     if (name.rfind(beginning, 0) == 0) return true;
   return false;
 }
