@@ -5,9 +5,13 @@ evaluates annotations, and then raises a NameError. So ruff bans it elsewhere. `
 """
 
 import inspect
+import threading
 from annotationlib import Format
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
+
+_LOCK = threading.RLock()  # no thread may take another's stand-in for the original
 
 
 def read_signature(function: Callable[..., Any]) -> inspect.Signature:
@@ -17,4 +21,14 @@ def read_signature(function: Callable[..., Any]) -> inspect.Signature:
     >>> list(read_signature(loss).parameters)
     ['outputs', 'scale']
     """
-    return inspect.signature(function, annotation_format=Format.FORWARDREF)  # noqa: TID251
+    with suppress(TypeError):
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)  # noqa: TID251
+    # No format can express `"Tensor" | None`, and `inspect` has no option to leave the annotations out.
+    with _LOCK:
+        names = vars(inspect)
+        original = names["get_annotations"]
+        names["get_annotations"] = lambda *arguments, **options: {}
+        try:
+            return inspect.signature(function)  # noqa: TID251
+        finally:
+            names["get_annotations"] = original

@@ -40,7 +40,10 @@ class ScriptPickler(cloudpickle.Pickler):
         if _can_evaluate(function, "__annotations__"):
             return super()._dynamic_function_reduce(function)
         annotate = function.__annotate__
-        function.__annotations__ = get_annotations(function, format=Format.STRING)
+        try:
+            function.__annotations__ = get_annotations(function, format=Format.STRING)
+        except TypeError:  # even the text of `"Tensor" | None` is out of reach
+            function.__annotations__ = {}
         try:
             return super()._dynamic_function_reduce(function)
         finally:

@@ -11,6 +11,7 @@ from harness.api.algorithm_option import write_option
 from harness.errors import UserError
 from harness.inspection.own_generators import generators_in_use
 from harness.settings.build import build
+from harness.signatures import read_signature
 
 TYPED = """
 from dataclasses import dataclass
@@ -87,6 +88,12 @@ class Mine(twinclock.Algorithm):
 """)
     option = OmegaConf.load(write_option(module.Mine, tmp_path, None) / "algorithm/Mine.yaml")
     assert (option.defaults, option.decay, option.graph) == (["_self_"], "COSINE", "star")
+
+
+def test_a_signature_is_read_although_an_annotation_has_no_value(load):
+    module = load("class Net:\n    def __init__(self, inner: 'Net' | None, width: int = 3): ...")
+    assert str(read_signature(module.Net)) == "(inner, width=3)"
+    assert read_signature(read_signature).return_annotation.__name__ == "Signature"  # other functions keep theirs
 
 
 @pytest.mark.parametrize("statement", DRAWS)

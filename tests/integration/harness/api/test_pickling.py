@@ -15,6 +15,7 @@ SCRIPTS = {
     "recursive type alias": "type Tree = list[Tree] | int\ndef double(x: Tree): return 2 * x",
     "undefined bound": "def double[T: Tensor](x: T) -> T: return 2 * x",
     "undefined attribute": "import math\ndef double(x: math.Tensor): return 2 * x",
+    "undefined name in quotes": "def double(x: 'Tensor' | None): return 2 * x",
     "lazy module": "lazy import operator as op\ndef double(x): return op.mul(2, x)",
     "lazy in an inner function": "lazy from operator import mul\ndef double(x): return sum(mul(2, x) for _ in [0])",
     "lazy annotation": "lazy from not_installed import Array\ndef double(x: Array): return 2 * x",
