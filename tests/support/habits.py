@@ -34,6 +34,17 @@ def bags() -> list[tuple[Tensor, Tensor]]:
     return [(draw(seed, size, WIDTH), torch.arange(seed, seed + size) % CLASSES) for seed, size in enumerate(lengths)]
 
 
+def truncated_bags() -> list[tuple[Tensor, Tensor]]:
+    """Return bags of which only a few are shorter than the limit, so a dry run takes none of those."""
+    lengths = [1 if number in (9, 20, 26, 41) else 3 for number in range(SAMPLES)]
+    return [(draw(seed, size, WIDTH), torch.arange(size) % 2 + 1) for seed, size in enumerate(lengths)]
+
+
+def scenes() -> list[tuple[Tensor, dict[str, Any]]]:
+    """Return samples as the tutorial of torchvision makes them for a detector."""
+    return [(x, {"labels": y, "image_id": number, "file": "a.png"}) for number, (x, y) in enumerate(bags())]
+
+
 class Bags(IterableDataset):
     def __iter__(self) -> Any:
         return iter(bags())
@@ -48,6 +59,26 @@ def layers() -> nn.Sequential:
 
 def list_samples(samples: list) -> tuple[list[Tensor], list[dict[str, Tensor]]]:
     return [vectors for vectors, _ in samples], [{"labels": labels} for _, labels in samples]
+
+
+def zip_samples(samples: list) -> tuple[tuple, ...]:
+    return tuple(zip(*samples, strict=True))
+
+
+def concatenate(samples: list) -> list[Tensor]:
+    return [torch.cat(parts) for parts in zip(*samples, strict=True)]
+
+
+def stack_inputs(samples: list) -> tuple[Tensor, list[int]]:
+    return torch.stack([x for x, _ in samples]), [y for _, y in samples]
+
+
+def list_inputs(samples: list) -> tuple[list[Tensor], Tensor]:
+    return [vectors for vectors, _ in samples], torch.stack([labels[0] for _, labels in samples])
+
+
+def classify(scores: Tensor, labels: Tensor | list[int]) -> Tensor:
+    return F.cross_entropy(scores, torch.as_tensor(labels))
 
 
 class Detector(nn.Module):
@@ -148,7 +179,7 @@ class Habit(NamedTuple):
         if isinstance(batch, dict):
             targets = batch.pop("labels" if "labels" in batch else "y")
             return F.cross_entropy(model(**batch), targets)
-        return F.cross_entropy(model(batch[0]), batch[1])
+        return classify(model(batch[0]), batch[1])
 
     def load(self, batch_size: int) -> DataLoader:
         return DataLoader(list(globals()[self.dataset]()), batch_size, collate_fn=globals().get(self.collate_fn))
@@ -168,6 +199,10 @@ class Habit(NamedTuple):
 HABITS = {
     "lists": Habit("Detector", "bags", "list_samples", "model"),
     "stream of lists": Habit("Detector", "Bags", "list_samples", "model"),
+    "lists of mostly one length": Habit("Detector", "truncated_bags", "list_samples", "model"),
+    "joined, of mostly one length": Habit("layers", "truncated_bags", "concatenate"),
+    "numbers in targets": Habit("Detector", "scenes", "zip_samples", "model"),
+    "list of labels": Habit("layers", "points", "stack_inputs", "habits.classify"),
     "optional key": Habit("Tagger", "bags", "pad"),
     "none": Habit("Tagger", "bags", "pad_with_none"),
     "order of keys": Habit("Difference", "pairs_in_any_order"),

@@ -230,6 +230,8 @@ class _DryRun:
         per_sample = [_get_count(forward_pass, site) / forward_pass.samples for forward_pass in passes]
         is_even = all(agree(count, per_sample[_WHOLE]) for count in per_sample)
         is_counted = selects or reduction.reads_values or not is_even or per_sample[_WHOLE] == 0
+        if self._inspected.are_ragged:  # the four samples may have one size by chance, as truncated texts do
+            is_counted |= not _counts_stacked_row(whole, reduction.count)
         if labelled:
             is_counted |= self._problem.counting != "auto" or reduction.count != labelled.labels.numel()
         if whole.rows is None or not (is_counted or labelled):
@@ -278,6 +280,12 @@ class _DryRun:
 
 def _get_count(forward_pass: Pass, site: Site) -> float:
     return forward_pass.found[site].count if site in forward_pass.found else 0.0
+
+
+def _counts_stacked_row(forward_pass: Pass, count: float) -> bool:
+    """Return whether a count is that of the samples or of the elements in a tensor that stacks the samples."""
+    stacked = [row for row in forward_pass.rows or () if row.shape[:1] == (forward_pass.samples,)]
+    return any(count in (forward_pass.samples, row.shape.numel()) for row in stacked)
 
 
 def _has_branch(forward_pass: Pass) -> bool:

@@ -1,5 +1,6 @@
 """Reads many samples before a run, to find those with missing labels and to choose a batch for the dry runs."""
 
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -48,6 +49,20 @@ class InspectedSamples:
     def are_nested_alike(self) -> bool:
         """Whether a position among the rows has the same meaning in all batches that were read."""
         return not any(has_own_nesting(rows) for _, rows in self._read)
+
+    @property
+    def are_ragged(self) -> bool:
+        """Whether batches list or concatenate samples that may differ in size, rather than stack them."""
+        if not self.are_nested_alike:
+            return True
+        sizes = defaultdict[int, set[int]](set)  # the sizes of a row, by its position
+        sizes_per_sample = defaultdict[int, set[float]](set)
+        for samples, rows in self._read:
+            for position, row in enumerate(rows):
+                if samples not in row.shape:
+                    sizes[position].add(_count_bytes(row))
+                    sizes_per_sample[position].add(_count_bytes(row) / samples)
+        return any(len(sizes[position]) > 1 and len(sizes_per_sample[position]) > 1 for position in sizes)
 
     def of_each(self, count: Callable[[Rows], Tensor]) -> Tensor:
         """Return a count for each sample, given a function that returns the counts for the rows of a batch."""

@@ -7,8 +7,8 @@
     an object with the attribute y, such as a graph      loss(model(graph), graph.y)
 
 The parts may be tensors, NumPy arrays, numbers or lists of numbers. A `collate_fn` may also return objects that hold
-tensors (harness/state/batch_objects.py), and may nest each batch in another way. Floating-point data get
-`problem.dtype`, and integers of 16 or 32 bits become int64, except inside of objects.
+tensors (harness/state/batch_objects.py), may leave numbers as they are, and may nest each batch in another way.
+Floating-point data get `problem.dtype`, and integers of 16 or 32 bits become int64, except inside of objects.
 
 Checks read two different samples, since a `collate_fn` may need pairs, and h5py refuses a repeated index.
 """
@@ -291,6 +291,8 @@ class Batches:
                 return _ABSENT
             if is_batch_object(value):
                 return wrap_object(value, self.dtype)
+            if self.collate_fn and isinstance(value, Number | str):  # such as the `image_id` in a detector's targets
+                return ObjectRow(value)
             fix = "convert it to a tensor, or choose other parts with problem.inputs and problem.target"
             raise UserError(f"a batch has the {type(value).__name__} {value!r:.40}: {fix}")
         if value.is_floating_point():

@@ -180,7 +180,7 @@ class Supervised(Layered):
     def objective(self, outputs: Any, targets: Any) -> torch.Tensor:
         if self.loss_ == OWN:
             raise TypeError("the model computes its loss itself")
-        first = targets if isinstance(targets, torch.Tensor) else find_tensors(targets)[0]
+        first = targets if isinstance(targets, torch.Tensor) else (find_tensors(targets) or find_tensors(outputs))[0]
         return self._get_losses(first.device).compute(_unwrap_logits(outputs), targets)
 
     @override

@@ -49,6 +49,10 @@ def test_micro_batches_train_as_a_plain_loop(name: str) -> None:
     ("name", "settings"),
     [
         ("none", MICRO_BATCHES),
+        ("lists of mostly one length", MICRO_BATCHES),
+        ("joined, of mostly one length", "algorithm=ddp"),
+        ("numbers in targets", "algorithm=fsdp"),
+        ("list of labels", MICRO_BATCHES),
         ("stream of lists", "algorithm=fsdp"),
         ("refuses one", PIPELINE),
         *[
@@ -59,6 +63,13 @@ def test_micro_batches_train_as_a_plain_loop(name: str) -> None:
 )
 def test_other_runs_train_as_a_plain_loop(name: str, settings: str) -> None:
     check_training(HABITS[name], settings)
+
+
+def test_a_mean_over_the_samples_of_ragged_batches_is_not_counted() -> None:
+    model = habits.layers()
+    model.register_forward_pre_hook(lambda module, inputs: torch.stack([bag.mean(0) for bag in inputs[0]]))
+    problem = problem_of(model, habits.bags(), nn.CrossEntropyLoss(), collate_fn="habits.list_inputs")
+    assert problem.loss_terms.terms and not problem.loss_terms.counted
 
 
 def test_a_rare_nesting_is_counted_although_rules_count_the_usual_one(monkeypatch: pytest.MonkeyPatch) -> None:
