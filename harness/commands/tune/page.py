@@ -30,6 +30,7 @@ from harness.compare.text.answer import list_details, summarize
 from harness.compare.text.brief import NO_RESULT
 from harness.compare.text.caveats import list_notes
 from harness.compare.text.grids import lay_out_grid
+from harness.compare.text.hardware import describe_machines
 from harness.compare.text.sentences import join_words
 from harness.records.colours import shade_variants
 from harness.runner.advice.tune_command import would_follow_recipe
@@ -56,7 +57,7 @@ def page(answers: Sequence[Answered], folder: Path | None = None) -> str:
         body.append(f"<h2>{escape(words.title_of_problem(contests))}</h2>")
         notes = list_tuning_notes(contests)
         if table:
-            body += report.show_sentences([*summarize(table), *notes, *list_notes(table)])
+            body += report.show_sentences([*summarize(table), *describe_machines(table), *notes, *list_notes(table)])
             body.append(report.fold_ranking(table))
         else:
             body += report.show_sentences([("conclusion", NO_RESULT), *notes])
@@ -121,7 +122,7 @@ def _render_details(contest: Contest, scalings: Sequence[Scaling], clock: str) -
         command = escape(format_command(contest.rows[0].winner.row))
         offer = [f"<p>For fair defaults on any number of workers, measure a recipe: <code>{command}</code></p>"]
     if items or offer:
-        yield report.fold(f"commands{clock}", ["<ol>", *items, "</ol>", *offer])
+        yield report.fold(f"the commands of the tuned runs{clock}", ["<ol>", *items, "</ol>", *offer])
 
 
 def _caption_figures(answers: Sequence[Answered]) -> dict[str, Captioned]:

@@ -37,6 +37,8 @@ class Measure:
         read: returns a cell's value in the unit of the axis; None if it has none.
         baseline: the baseline's value, if the quantity is relative to it.
         scales: whether the value would ideally grow in proportion to the workers.
+        is_throughput: whether the value is work per time. Only that can show a serial fraction, since a speedup to the
+            target also falls when samples teach less.
         read_formula: returns the value that a closed form gives for a cell; None if there is none.
         meaning: the words that follow "Each point shows" in a caption.
     """
@@ -46,6 +48,7 @@ class Measure:
     read: Callable[[Line], Reading | None]
     baseline: float | None = None
     scales: bool = False
+    is_throughput: bool = False
     read_formula: Callable[[Line], Reading | None] | None = None
     meaning: str = ""
 
@@ -64,20 +67,21 @@ def measure_speedup(lines: Sequence[Line]) -> Measure | None:
 
 def measure_throughput(lines: Sequence[Line]) -> Measure | None:
     """Return the throughput relative to the baseline or, without one, per second."""
+    make_measure = partial(Measure, "Throughput", is_throughput=True)
     if any("throughput" in line.speedups for line in lines):
         axis = Axis(f"speedup in throughput{_mark_simulated(lines)}", log=True, suffix="x")
         scales = not lines[0].cell.first_run.is_script  # a script's baseline may have several workers
         read = partial(_read_speedup, name="throughput")
-        return Measure("Throughput", axis, read, baseline=1.0, scales=scales, meaning=captions.THROUGHPUT)
+        return make_measure(axis, read, baseline=1.0, scales=scales, meaning=captions.THROUGHPUT)
     second = f"{_name_clock(lines)}second"
     if all(quantity(line.cell, tokens_per_s) for line in lines):
         read = partial(_read_geometric_mean, measure=tokens_per_s)
         meaning = "the tokens a second"
-        return Measure("Throughput", Axis(f"tokens a {second}", log=True), read, scales=True, meaning=meaning)
+        return make_measure(Axis(f"tokens a {second}", log=True), read, scales=True, meaning=meaning)
     if any(line.cell.values("perf/samples_per_s") for line in lines):
         read = partial(_read_geometric_mean, measure=partial(value, key="perf/samples_per_s"))
         meaning = "the samples a second"
-        return Measure("Throughput", Axis(f"samples a {second}", log=True), read, scales=True, meaning=meaning)
+        return make_measure(Axis(f"samples a {second}", log=True), read, scales=True, meaning=meaning)
     if lines[0].key == TARGET:
         return None
     return measure_result(lines)

@@ -1,4 +1,4 @@
-"""Speedups and efficiency over the number of workers, with the laws that fit them."""
+"""Speedups and efficiency over the number of workers, with the laws that fit the throughput."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -59,8 +59,9 @@ def _plot_speedups(table: Table, name: str, title: str, meaning: str) -> go.Figu
     # A real series and its simulated twin share a tint. Only the one that comes first, the real one, gets laws.
     first_group_by_tint = {group[0].tint: group for group in reversed(groups)}
     fits = []
-    for group in first_group_by_tint.values():
-        fits += _fit_laws(group, name)
+    if name == "throughput":  # the laws would take a falling statistical efficiency for serial work
+        for group in first_group_by_tint.values():
+            fits += _fit_laws(group)
     x = workers_axis(selection.kept, beyond=bool(fits))
     ends = [min(x.ticks), max(x.ticks)]
     # All fits of a law share the legend entry of the first one drawn. So draw a one-point line in neutral black first.
@@ -101,11 +102,11 @@ def _draw_series(group: Sequence[Look], name: str, per_worker: bool = False) -> 
     return Line(workers, means, first.series, first.tint, low=low, high=high, **first.style)
 
 
-def _fit_laws(group: Sequence[Look], name: str) -> list[Line]:
-    """Return the laws that fit the speedups of a series, up to twice as many workers as were measured."""
+def _fit_laws(group: Sequence[Look]) -> list[Line]:
+    """Return the laws that fit the throughput of a series, up to twice as many workers as were measured."""
     first = group[0]
     workers = [look.cell.num_workers for look in group]
-    speedups = [look.line.speedups[name].value for look in group]
+    speedups = [look.line.speedups["throughput"].value for look in group]
     counts = np.geomspace(min(workers), 2 * max(workers), 40)
     drawn = []
     for fit, title, stroke in LAWS:

@@ -255,11 +255,13 @@ def _draw_series(
 
 
 def _draw_laws(readings: dict[Any, Reading], measure: Measure, ends: Sequence[float], colour: str) -> Iterator[Line]:
-    """Yield the ideal line over workers, and Amdahl's law as fitted to the values of the leading series."""
+    """Yield the ideal line over workers, and Amdahl's law as fitted to the throughput of the leading series."""
     held_means = {count: reading.mean for count, reading in readings.items() if "*" not in reading.marks}
     if measure.baseline or held_means:
         per_worker = measure.baseline or held_means[min(held_means)] / min(held_means)
         yield draw_ideal(ends, [per_worker * end for end in ends])
+    if not measure.is_throughput:
+        return
     law = amdahl(list(held_means), list(held_means.values()))
     if law and law.contention < 1 and law.is_close(list(held_means), list(held_means.values()), FITS):
         counts = np.geomspace(min(held_means), ends[1], 30)

@@ -9,6 +9,7 @@ from html import escape
 from rich.table import Table as Grid
 from rich.text import Text
 
+from harness.compare.text.columns import NONE
 from harness.compare.text.grids import BOLD
 from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS
 
@@ -52,7 +53,15 @@ def show_ranking(grid: Grid) -> Iterator[str]:
             groups.append([])
         groups[-1].append(row)
     winners = [place for place, row in enumerate(grid.rows) if row.style == BOLD]
-    return _show_table(list(map(_lift_unit, _lift_clock_unit(columns))), groups, winners)
+    lifted = map(_lift_unit, _lift_clock_unit(columns))
+    return _show_table(list(map(_fill_gaps, lifted)), groups, winners)
+
+
+def _fill_gaps(column: _PageColumn) -> _PageColumn:
+    """Return a column of numbers with a dash in each row to which it does not apply."""
+    if column.side == "left" or column.heading == "#":
+        return column
+    return replace(column, cells=[cell if cell.plain else Text("\N{EN DASH}", "gap") for cell in column.cells])
 
 
 def _read_columns(grid: Grid) -> list[_PageColumn]:
@@ -81,13 +90,13 @@ def _lift_clock_unit(columns: list[_PageColumn]) -> list[_PageColumn]:
 
 def _lift_unit(column: _PageColumn) -> _PageColumn:
     """Return a column of times, sizes or bandwidths in the smallest of its units, which then stands in the heading."""
-    matches = {text: QUANTITY.fullmatch(text) for text in column.texts if text}
+    numbers = {"": "", NONE: NONE}  # these texts have no unit
+    matches = {text: QUANTITY.fullmatch(text) for text in column.texts if text not in numbers}
     quantities = {text: match.groups("") for text, match in matches.items() if match}
     clocks = {virtual for _, virtual, _, _ in quantities.values()}
     if len(clocks) != 1 or len(quantities) < len(matches):  # real and virtual times cannot share a heading
         return column
     _, virtual, smallest, _ = min(quantities.values(), key=lambda parts: SIZES[parts[2]])
-    numbers = {"": ""}
     for text, (digits, _, unit, remark) in quantities.items():
         number = Decimal(digits.replace(",", "")) * round(SIZES[unit] / SIZES[smallest])  # a decimal keeps its digits
         numbers[text] = f"{number.normalize():,f}{remark}"

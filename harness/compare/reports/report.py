@@ -23,6 +23,7 @@ from harness.compare.reports.export import Captioned, name_figures
 from harness.compare.reports.html_tables import show_grid, show_ranking
 from harness.compare.text.answer import list_details, summarize
 from harness.compare.text.caveats import caveats
+from harness.compare.text.hardware import describe_machines
 from harness.compare.text.partners import versions
 from harness.compare.text.sentences import counted, join_words
 from harness.compare.text.simulator import list_true_twins
@@ -45,6 +46,7 @@ th, td { padding: 2px 5px; text-align: right; font-variant-numeric: tabular-nums
 th.left, td.left { text-align: left } td.left { white-space: normal }
 tbody { border-top: 1px solid #bbb }
 tbody tr:hover { background: #f3f3f3 }
+.gap { color: #999 }
 .red, .winner, dt, body > details > summary { font-weight: bold }
 dl { display: grid; grid-template-columns: max-content 1fr; gap: 4px 16px; background: #f5f5f5; padding: 12px 16px }
 dl.caveats { background: none; padding: 0; font-size: 13px; color: #555 }
@@ -201,9 +203,8 @@ def fold_figures(captioned: Mapping[str, Captioned], figures: list[str]) -> list
 
 
 def fold_details(sentences: Sequence[tuple[str, str]]) -> list[str]:
-    """Return the HTML of labelled sentences, folded away below a heading that lists their labels."""
-    labels = ", ".join(dict.fromkeys(label for label, _ in sentences))
-    return [fold(f"details: {labels}", show_sentences(sentences, "caveats"))] if sentences else []
+    """Return the HTML of labelled sentences, folded away."""
+    return [fold("details of the result", show_sentences(sentences, "caveats"))] if sentences else []
 
 
 def _show_commands(runs: Sequence[Run]) -> list[str]:
@@ -211,7 +212,7 @@ def _show_commands(runs: Sequence[Run]) -> list[str]:
     commands = [f"<pre>{escape(command)}</pre>" for command in list_sweep_commands(runs)]
     if len(commands) <= OPEN_NAMES:
         return commands
-    return [fold(counted(len(commands), "sweep"), commands)]
+    return [fold(f"the commands of {len(commands)} sweeps", commands)]
 
 
 def _show_section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures: list[str]) -> Iterator[str]:
@@ -220,7 +221,7 @@ def _show_section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures
     open_names = _choose_open_figures(table, [plot for plot, _ in plots])
     opened = {name: captioned.pop(name) for name in open_names}  # the figures that remain are folded away at the end
     yield f"<h2>{escape(title(table))}</h2>"
-    yield from show_sentences(summarize(table))
+    yield from show_sentences([*summarize(table), *describe_machines(table)])
     yield fold_ranking(table, is_alone=not plots)
     yield from show_sentences(caveats(table), "caveats")
     yield from show_figures(opened, figures)

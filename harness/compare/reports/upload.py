@@ -12,7 +12,8 @@ from harness.compare.reading.frames import tabulate_runs
 from harness.compare.reading.run import Run
 from harness.compare.reports.frames import list_ranked_runs, list_rows
 from harness.compare.reports.records import Record, records
-from harness.compare.text.answer import headlines
+from harness.compare.text.answer import list_details, summarize
+from harness.compare.text.hardware import describe_machines
 from harness.compare.text.table import title
 from harness.records.tracking import WandB
 from harness.records.tracking.wandb_comparison import ComparisonRun
@@ -74,11 +75,11 @@ def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]
         sweeps = [sweep for sweep in find_sweeps(table) if len(sweep.values) > 1]
         swept = [sweep.setting for sweep in sweeps]
         logarithmic = [sweep.setting for sweep in sweeps if _is_logarithmic(sweep)]
-        sentences = list(headlines(table))
+        sentences = [*summarize(table), *describe_machines(table), *list_details(table)]
         if table.first_run.target_reason:  # W&B does not show the table's title
             sentences.insert(1, ("ranked by", title(table)))
-        if sentences:
-            _, conclusion = sentences[0]
+        label, conclusion = sentences[0]
+        if label != "hardware":  # a table of primitives has no conclusion
             conclusions.append(f"{table.problem}: {conclusion}")
         has_chosen_target = any(run.has_chosen_target for run in table.runs)
         parts.append(Part(table.problem, sentences, list(drawn_by_key), swept, logarithmic, has_chosen_target))

@@ -2,6 +2,8 @@
 
 A printed line is a dict from each column's header to its text. Columns without a heading need distinct keys too, so
 their headers are one or two spaces. `lay_out_grid` drops the columns that are empty in all lines.
+
+A cell stays empty only if its column does not apply to the line, such as a twin's error to the real run.
 """
 
 import re
@@ -33,13 +35,17 @@ from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS, choose_unit, format
 from harness.terminal.summary import written
 
 HEADERS = {"compute": "comp\n%", "comm": "comm\n%", "idle": "idle\n%", "data": "data\n%", "other": "other\n%"}
-LOSS = "loss at\nthe end"  # the header of the column for runs that missed their target
+LOSS = "loss at\nthe end"  # the header of a column that a table has if some runs missed their target
 FINAL_LOSS = "final\nloss"  # the same for runs without a target; unlike `LOSS`, a narrow terminal does not drop it
 TEST_LOSS = "test\nloss"  # at the end of the runs
 EPOCH_TIME = "time per\nepoch"  # a second time, for runs that had no target and are ranked by one that the table chose
 TAKEN_AT = "speedup is\ntaken at"  # the value at which a speedup is taken, if that is not the target
 BATCH = "global\nbatch"
 PRODUCT = "speedup =\nthroughput x stat."
+MFU = "MFU\n%"
+SENT = ("sent", "sent\na step")  # the header for runs, and that for scripts
+RECORDED_BY_SOME = ("tokens/s", TEST_LOSS, "memory", MFU)  # a table has such a column only if it can fill it
+NONE = "0"  # the bytes of a line that sent nothing, and its share of an activity that it never had
 REMARKS = "  "  # the column for marks such as "missed" or "disturbed"
 SPEEDUP_ERRORS = {"time_to_target_speedup": "error of\nspeedup", "throughput_speedup": "error of\nthroughput"}
 
@@ -52,29 +58,41 @@ def lay_out_ranking(table: Table, joins_twins: bool = False) -> Grid:
     rows, ranks = _order_by_condition(table)
     shared_settings = find_shared_settings([spell_label(row.name, row.first_cell.first_run) for row in rows])
     advised = _find_advised_cells(table)
+    has_missed = any(line.missed_loss is not None for line in table.lines)
     lines = {}  # the texts of each printed line, by the headers of their columns
     for row in rows:
         for line in row.lines:
             cell_id = id(line.cell)
             shown = replace(line, rank=ranks[cell_id]) if cell_id in ranks else line
-            texts = _format_line(row, shown, table, unit, cell_id in undecided, setting_columns[cell_id])
+            texts = _format_line(row, shown, table, unit, cell_id in undecided, has_missed, setting_columns[cell_id])
             texts["algorithm"] = drop_settings(texts["algorithm"], shared_settings).replace(",", ", ")
             # A real cell with several twins is in several rows. Its key is the same in each, so it is listed once.
             lines[id(row.twins.real), cell_id, line.key] = texts | _format_metrics(line, table.metrics)
-    batches = {texts[BATCH] for texts in lines.values()} - {""}
-    if len(batches) < 2:  # a batch size that all lines share is not worth a column
-        for texts in lines.values():
-            texts[BATCH] = ""
     ordered = list(lines.values())
     if joins_twins:
         pairs = zip(ordered[::2], ordered[1::2], strict=True)  # each real line is followed by its simulated twin
         ordered = [_join_twins(real, simulated, table, unit) for real, simulated in pairs]
-    grid = lay_out_grid(ordered)
-    cell_ids = [cell_id for _, cell_id, _ in lines]
-    for grid_row, cell_id in zip(grid.rows, cell_ids[::2] if joins_twins else cell_ids, strict=True):
+    cell_ids = [cell_id for _, cell_id, _ in lines][:: 2 if joins_twins else 1]
+    blown_up = {id(line.cell) for line in table.lines if line.cell.has_blown_up}
+    with_results = [texts for texts, cell_id in zip(ordered, cell_ids, strict=True) if cell_id not in blown_up]
+    needless = dict.fromkeys(_find_needless_columns(ordered, with_results), "")
+    grid = lay_out_grid([texts | needless for texts in ordered])
+    for grid_row, cell_id in zip(grid.rows, cell_ids, strict=True):
         if cell_id in advised:
             grid_row.style = BOLD
     return grid
+
+
+def _find_needless_columns(lines: Sequence[dict[str, str]], with_results: Sequence[dict[str, str]]) -> list[str]:
+    """Return the headers of the columns that tell nothing, or that some of the lines `with_results` cannot fill."""
+    headers = [header for header in RECORDED_BY_SOME if not all(texts.get(header) for texts in with_results)]
+    if len({texts[BATCH] for texts in lines} - {""}) < 2:
+        headers.append(BATCH)
+    usual_texts = {TAKEN_AT: "target", HEADERS["data"]: NONE, **dict.fromkeys(SENT, NONE)}
+    for header, usual in usual_texts.items():
+        if all(texts.get(header, "") in ("", usual) for texts in lines):
+            headers.append(header)
+    return headers
 
 
 def _find_advised_cells(table: Table) -> set[int]:
@@ -155,7 +173,7 @@ def _format_settings(table: Table) -> dict[int, dict[str, str]]:
 
 
 def _format_line(
-    row: Row, line: Line, table: Table, unit: str, is_undecided: bool, settings: dict[str, str]
+    row: Row, line: Line, table: Table, unit: str, is_undecided: bool, has_missed: bool, settings: dict[str, str]
 ) -> dict[str, str]:
     """Return the texts of a line by the headers of their columns, from left to right."""
     rank = ""
@@ -166,10 +184,8 @@ def _format_line(
         simulated_rank = str(line.rank or "")
     metric = table.target.metric
     metric_header = LOSS if metric == target.LOSS else f"{metric}\nat the end"
-    sent_header = "sent\na step" if table.key == SCRIPT_STEP else "sent"
-    final_value = line.missed_loss if line.final_loss is None else None
-    if line.had_no_target and metric != target.LOSS and line.cell.values(metric):
-        final_value = fmean(line.cell.values(metric))
+    sent_header = SENT[table.key == SCRIPT_STEP]
+    final_value = _find_final_value(line, metric, has_missed)
     time = _format_time(line, unit)
     epoch_time = _format_epoch_time(line, unit)
     clock_unit = f"virtual {unit}" if line.cell.clock == "virtual" else unit
@@ -195,12 +211,26 @@ def _format_line(
         "sim.\nrank": simulated_rank,
         PRODUCT: _format_speedup(line),
         **_format_speedup_error(row, line, table.checked_speedup),
-        TAKEN_AT: _format_number(line.common_value),
+        TAKEN_AT: _format_taken_at(line),
         **_format_shares(line),
         sent_header: _format_sent(line),
         "memory": _format_bytes(line.quantity("memory")),
-        "MFU\n%": _format_percent(line.cell.values("predicted/mfu")),
+        MFU: _format_percent(line.cell.values("predicted/mfu")),
     }
+
+
+def _find_final_value(line: Line, metric: str, has_missed: bool) -> float | None:
+    """Return the mean last value of the target's metric, if the table needs it and `FINAL_LOSS` does not have it.
+
+    Args:
+        has_missed: whether any line of the table has runs that missed the target.
+    """
+    if metric == target.LOSS and line.final_loss is not None:
+        return None
+    if line.missed_loss is not None and not line.had_no_target:
+        return line.missed_loss
+    values = line.cell.values(metric)
+    return fmean(values) if values and (has_missed or line.had_no_target) else None
 
 
 def _format_test_loss(line: Line, table: Table, has_final_value: bool) -> str:
@@ -323,9 +353,15 @@ def _format_speedup(line: Line) -> str:
     return f"throughput {factors[0]:>4}" if factors else ""
 
 
+def _format_taken_at(line: Line) -> str:
+    if line.common_value is not None:
+        return _format_number(line.common_value)
+    return "target" if "time_to_target" in line.speedups else ""
+
+
 def _format_shares(line: Line) -> dict[str, str]:
     """Return the columns with the percentage of the workers' time in each activity."""
-    texts = dict.fromkeys(HEADERS.values(), "")
+    texts = dict.fromkeys(HEADERS.values(), NONE if line.shares else "")
     for activity, header in HEADERS.items():
         if activity in line.shares:
             texts[header] = f"{100 * line.shares[activity]:.0f}"
@@ -340,7 +376,10 @@ def _format_sent(line: Line) -> str:
     whole = _format_bytes(line.quantity("bytes"))
     if whole and line.key == TARGET:
         return f"{whole} in all"
-    return whole
+    # A run that sent nothing has no key for its bytes. One that resumed without its counts has only those of an update.
+    if whole or line.is_primitive or line.cell.values("comm/bytes_per_update"):
+        return whole
+    return NONE
 
 
 def _format_metrics(line: Line, keys: Sequence[str]) -> dict[str, str]:

@@ -22,7 +22,7 @@ from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped
 from harness.compare.text.answer import headlines
 from harness.compare.text.caveats import caveats
-from harness.compare.text.columns import EPOCH_TIME, HEADERS, LOSS, SPEEDUP_ERRORS, TEST_LOSS, lay_out_ranking
+from harness.compare.text.columns import EPOCH_TIME, HEADERS, LOSS, SENT, SPEEDUP_ERRORS, TEST_LOSS, lay_out_ranking
 from harness.compare.text.deciding import list_urgent_races
 from harness.compare.text.error_tables import KEYS, LINE_LABEL, lay_out_causes, lay_out_errors
 from harness.compare.text.partners import alone, versions
@@ -35,7 +35,7 @@ from harness.terminal.commands import typed
 WIDTH = 130  # the width in characters, if the output is not a terminal
 SPARE = {  # columns to leave out on a narrow terminal, before names are wrapped
     "memory": ("memory",),
-    "bytes sent": ("sent", "sent\na step"),
+    "bytes sent": SENT,
     "shares of time": tuple(HEADERS.values()),
     "test losses": (TEST_LOSS,),
     "intervals": ("95%\ninterval",),

@@ -143,7 +143,7 @@ def test_a_ranking_of_twins_with_long_names_fits_1280_pixels(browser, tmp_path):
 def test_the_details_are_folded_and_the_conclusion_is_not(tmp_path):
     study = write_study(tmp_path / "runs", ("all_reduce", "hogwild"), workers=(2,), seeds=(0, 1), rows=3)
     text = report(study, tmp_path / "report.html").read_text()
-    (details,) = re.findall("<details><summary>details: .*?</details>", text, re.DOTALL)
+    (details,) = re.findall("<details><summary>details of .*?</details>", text, re.DOTALL)
     for label in ("<dt>fastest real<", "<dt>simulator<"):
         assert text.count(label) == details.count(label) == 1
     assert text.index("<dt>conclusion") < text.index("<details")

@@ -40,9 +40,18 @@ def with_points(figure):
 
 def test_the_report_has_its_conclusion_its_ranking_and_five_figures_and_folds_the_rest_away(comparison):
     unfolded, _, rest = comparison.to_html().partition("more figures</summary>")
-    assert re.search("<dt>conclusion</dt><dd>[^<]*</dd>\n</dl>\n<details open><summary>ranking", unfolded)
+    sentences = "<dt>conclusion</dt><dd>[^<]*</dd>\n<dt>hardware</dt><dd>[^<]*</dd>"
+    assert re.search(f"{sentences}\n</dl>\n<details open><summary>ranking", unfolded)
+    assert "<summary>details of the result</summary>" in unfolded
     assert re.findall("<h3>(.*?)</h3>", unfolded) == OPEN
     assert rest.count("<figure>") >= 3 and "<details open" not in rest
+
+
+def test_no_number_of_a_ranking_is_blank(comparison):
+    ranking = comparison.to_html().partition("<summary>ranking")[2].partition("</table>")[0]
+    for row in re.findall("<tr[^>]*><td.*?</td>(.*?)</tr>", ranking):  # without the rank, which twins share
+        assert all(re.findall('<td class="right[^>]*>(.*?)</td>', row))
+    assert "\N{EN DASH}" in ranking  # a real run has no error
 
 
 def test_without_a_baseline_the_panels_show_times_and_none_is_empty(tmp_path):

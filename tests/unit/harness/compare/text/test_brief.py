@@ -199,7 +199,7 @@ def test_a_conclusion_names_the_optimizer_and_the_methods_that_blew_up_and_a_ran
     for workers in (2, 4):
         study.add("ddp", 1 / workers, workers=workers, follows={"optimizer": optimizer}, eval__loss=0.625)
         study.add("server", 0.6, needs=40, workers=workers, **{BLEW_UP: True})
-    study.add("gossip", 0.6, workers=2)
+    study.add("gossip", 0.6, workers=2, eval__loss=0.75)
     study.add("gossip", 0.6, needs=40, workers=4, **{BLEW_UP: True})
     conclusion = study.conclude()
     assert "use ddp on 4 workers with the optimizer adam: " in conclusion

@@ -72,7 +72,7 @@ def test_an_algorithm_without_the_setting_is_a_rival_and_a_level_line(study):
     assert study.draw_first()[1]["ddp"] == {1: 2, 16: 2}
 
 
-def test_over_workers_the_ideal_line_and_amdahls_law_are_drawn_and_the_law_is_quoted(study):
+def test_amdahls_law_is_drawn_and_quoted_only_for_the_throughput(study):
     for workers in (2, 4, 8, 16):
         epoch_s = 0.1 + 0.9 / workers
         # The batch follows the workers, as with `${per_worker:64}`.
@@ -80,8 +80,15 @@ def test_over_workers_the_ideal_line_and_amdahls_law_are_drawn_and_the_law_is_qu
             "ddp", epoch_s, workers=workers, follows={"batch_size": 64 // workers}, comm=1 - 1 / workers / epoch_s
         )
     title, lines = study.draw_first()
-    assert title == "Speedup over workers" and [*lines] == ["ddp", "untuned baseline", "ideal", "Amdahl's law"]
-    assert lines["ideal"] == {2: 2, 16: 16} and lines["Amdahl's law"][16] == pytest.approx(6.4, rel=1e-3)
+    assert title == "Speedup over workers" and [*lines] == ["ddp", "untuned baseline", "ideal"]
+    assert lines["ideal"] == {2: 2, 16: 16}
+    laws = {}
+    for name, figure in study.compare().figures.items():
+        for line in figure.select_traces({"name": "Amdahl's law"}):
+            laws[name] = line
+    assert laws and all("throughput" in name for name in laws)
+    law = laws["throughput_over_workers"]
+    assert dict(zip(law.x, law.y, strict=True))[16] == pytest.approx(6.4, rel=1e-3)
     assert (
         "60% of its workers' time communicating (by Amdahl's law, its throughput ends at 10x" in study.list_limits()[0]
     )
@@ -138,7 +145,7 @@ def test_a_dip_below_the_baseline_is_named_and_gets_no_law(study):
     for workers, epoch_s in ((1, 1.0), (2, 4.0), (4, 2.0), (8, 1.0), (16, 0.5)):
         study.add("hogwild", epoch_s, workers=workers)
     assert study.list_limits()[-1] == "With 2 and 4 workers, hogwild is slower than sequential training."
-    assert "Amdahl's law" not in study.draw_first()[1]
+    assert "Amdahl's law" not in study.compare().figures["throughput_over_workers"].to_json()
 
 
 def test_the_other_swept_settings_are_the_lines(study):
