@@ -15,7 +15,7 @@ from harness.settings.folders import folders
 from twinclock_imports import PACKAGES, ROOT
 
 # The built-in YAML files describe every setting, so these parts of a docstring would repeat them.
-_ABOUT_SETTINGS = re.compile(r"^Args:\n(?:(?: .*)?(?:\n|\Z))*|conf/\S+\.yaml describes the settings\.", re.MULTILINE)
+_ABOUT_SETTINGS = re.compile(r"^Args:\n(?:(?: .*)?(?:\n|\Z))*|conf/\S+\.yaml describes the settings\. *", re.MULTILINE)
 # This matches the start of a doctest, a list, a section such as `Args:`, or a table that is aligned by spaces.
 _LAID_OUT = re.compile(r">>>|[-*] |\d+\. |\w+:\n|\w+  +\S")
 

@@ -1,6 +1,8 @@
-"""signSGD, which moves every weight by the learning rate (Bernstein et al., ICML 2018, Algorithm 1).
+"""signSGD, which moves every weight by the learning rate.
 
-w <- (1 - eta * weight_decay) * w - eta * sign(g)
+    w <- (1 - eta * weight_decay) * w - eta * sign(g)
+
+This is Algorithm 1 of Bernstein et al. (ICML 2018).
 """
 
 from collections.abc import Callable, Sequence

@@ -15,6 +15,8 @@ from harness.kernels.access import LOCKING
 from harness.rules import hints_of
 from harness.sampling.policies import DataPolicy
 from harness.settings.commented_yaml import settings
+from harness.settings.docstrings import read_paragraphs
+from harness.settings.option_files import find_target, list_files
 from harness.terminal.commands import typed
 
 OWN = """# Mine: an algorithm of my own.
@@ -105,6 +107,19 @@ def test_an_option_shows_the_docstrings_of_its_code_or_of_the_option_that_it_ext
     assert "c <- c + alpha (x - c)\n               x_i <- step" in text and "Args:" not in text
     assert "Goyal et al." in help_page(["algorithm=demo", "--help"])
     assert "push-sum" not in help_page(["algorithm=gossip", "--help"]).partition("Settings")[0]
+
+
+def test_no_option_shows_a_private_name_or_a_broken_paragraph():
+    targets = {find_target(group, name) for group in GROUPS for name in list_files(group)}
+    paragraphs = [paragraph for target in targets for paragraph in read_paragraphs(target)]
+    texts = [paragraph.text for paragraph in paragraphs]
+    texts += [file.read_text() for file in (ROOT / "conf").rglob("*.yaml")]  # help has the comments of the settings
+    private_name = re.compile(r"(?<![\w/*})\]|])_[A-Za-z]\w*[A-Za-z0-9](?![\w/])")  # but not `_target_` or a path
+    assert [name for text in texts for name in private_name.findall(text)] == []
+    # Prose that is not a whole sentence has been cut, or is a formula that would be wrapped.
+    prose = [paragraph.text for paragraph in paragraphs if not paragraph.is_preformatted]
+    assert [text for text in prose if not re.search(r"([.:?]\)?|://\S+)$", text)] == []
+    assert [paragraph.text for paragraph in paragraphs if re.match(r" \S", paragraph.text)] == []
 
 
 @pytest.mark.parametrize(
