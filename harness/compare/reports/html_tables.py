@@ -35,7 +35,7 @@ class _PageColumn:
 
 def show_grid(grid: Grid) -> Iterator[str]:
     """Yield the HTML of a table, with the texts that a terminal prints."""
-    return _show_table(_read_columns(grid), [range(grid.row_count)])
+    return _show_table(list(map(_fill_gaps, _read_columns(grid))), [range(grid.row_count)])
 
 
 def show_ranking(grid: Grid) -> Iterator[str]:
@@ -59,7 +59,7 @@ def show_ranking(grid: Grid) -> Iterator[str]:
 
 def _fill_gaps(column: _PageColumn) -> _PageColumn:
     """Return a column of numbers with a dash in each row to which it does not apply."""
-    if column.side == "left" or column.heading == "#":
+    if column.side == "left" or column.heading in ("#", "workers"):  # a row's further lines do not repeat these
         return column
     return replace(column, cells=[cell if cell.plain else Text("\N{EN DASH}", "gap") for cell in column.cells])
 

@@ -47,11 +47,11 @@ def test_the_report_has_its_conclusion_its_ranking_and_five_figures_and_folds_th
     assert rest.count("<figure>") >= 3 and "<details open" not in rest
 
 
-def test_no_number_of_a_ranking_is_blank(comparison):
-    ranking = comparison.to_html().partition("<summary>ranking")[2].partition("</table>")[0]
-    for row in re.findall("<tr[^>]*><td.*?</td>(.*?)</tr>", ranking):  # without the rank, which twins share
+def test_no_number_of_a_table_is_blank(comparison):
+    page = comparison.to_html()
+    for row in re.findall("<tr[^>]*><td.*?</td><td.*?</td>(.*?)</tr>", page):  # the first two cells name the row
         assert all(re.findall('<td class="right[^>]*>(.*?)</td>', row))
-    assert "\N{EN DASH}" in ranking  # a real run has no error
+    assert page.count("<table>") > 1 and "\N{EN DASH}" in page  # a real run has no error
 
 
 def test_without_a_baseline_the_panels_show_times_and_none_is_empty(tmp_path):
