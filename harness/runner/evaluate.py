@@ -15,6 +15,7 @@ from harness.core.measuring.measures import FINAL_TEST
 from harness.core.program.program import Program
 from harness.environment.whole_files import add_files
 from harness.errors import Diverged, TwinclockError, Unexpected
+from harness.problems.evaluation.tested_samples import select_test_metrics
 from harness.records.manifest import RunInfo
 from harness.records.metrics import GLOBAL_BATCH, Row, Summary, rates, retarget, summarise
 from harness.records.outcome import Outcome
@@ -31,7 +32,6 @@ from harness.runner.evaluation.failures import (
     find_missing_observations,
     find_missing_weights,
 )
-from harness.runner.evaluation.final_test import add_final_test_
 from harness.runner.evaluation.last_weights import delete_unfinished_weights, keep_last_weights
 from harness.runner.evaluation.live import Live
 from harness.runner.evaluation.measurements import summarize_measurements
@@ -47,7 +47,7 @@ from harness.runner.resume.rules import explain_rollback
 from harness.runner.setup import Setup
 from harness.state.weights import delete_weights
 from harness.target import BLEW_UP, GIVEN_UP, STOPPED, Target, drop_crossing, has_blown_up
-from harness.terminal.caveats import store_caveats_
+from harness.terminal.caveats import Caveat, store_caveats_
 
 _TIMED = ("time/", "perf/", "goodput/", "target/time", "target/exchange", "target/advice")
 
@@ -167,7 +167,7 @@ def _summarize_execution(
         summary[GIVEN_UP] = True
     if is_whole and has_blown_up(summary, live.rows):
         summary[BLEW_UP] = True
-    code_caveats = list_code_caveats(setup.problem) + add_final_test_(summary, final_test)
+    code_caveats = list_code_caveats(setup.problem) + _add_final_test_(summary, final_test)
     warnings = find_warnings(setup, summary, live.rows, due_samples if is_whole else None, stall)
     store_caveats_(summary, [*code_caveats, *warnings])
     return choose_kind(setup.problem, setup.timed_as).complete_summary(setup, execution, summary)
@@ -291,3 +291,15 @@ def _save_last_weights(executed: Executed, folder: Path) -> KeyboardInterrupt | 
     except KeyboardInterrupt as interrupt:
         return interrupt
     return None
+
+
+def _add_final_test_(summary: Summary, result: Mapping[str, float] | str) -> list[Caveat]:
+    """Replace the test metrics of the last row. If `result` is the text of an error, keep them and return a caveat."""
+    if isinstance(result, str):
+        sentence = f"eval/* are those of a part of the test set, since the whole fails ({result})"
+        return [Caveat("evaluation", sentence, "correct that, and evaluate the saved model")]
+    for key, value in select_test_metrics(result).items():
+        summary[key] = value
+        if not math.isfinite(value):  # as in a row, such a value is left out
+            del summary[key]
+    return []

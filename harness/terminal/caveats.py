@@ -7,10 +7,10 @@ from numbers that a comparison may change, as when it takes another baseline, so
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
+from harness.target import BASELINE_NOISE, NOISE, NOISY, Target
 from harness.terminal.calls import TUNE, describe_call, is_python_caller
 from harness.terminal.doubts import explain_doubt
 from harness.terminal.guesses import describe_missing_tests, describe_unpriced_operators
-from harness.terminal.noisy_target import explain_noisy_target
 from harness.terminal.speedup import FAIR, describe_age
 
 CAVEATS = "run/caveats"
@@ -131,7 +131,7 @@ def _collect_caveats(summary: Mapping[str, Any]) -> list[Caveat]:
         Caveat("disturbed", _describe_disturbance(summary, "perf/disturbed_frac", "the run"), fix),
         Caveat("disturbed_baseline", disturbed_baseline, baseline_fix),
         Caveat("doubt", *explain_doubt(summary)),
-        Caveat("noisy_target", *explain_noisy_target(summary)),
+        Caveat("noisy_target", *_explain_noisy_target(summary)),
         Caveat("measurement", summary.get("measured/warning", "")),
         Caveat("measurement", describe_missing_tests(summary)),
         Caveat("unpriced", describe_unpriced_operators(summary)),
@@ -179,3 +179,16 @@ def _read_warnings(summary: Mapping[str, Any]) -> list[Caveat]:
             warnings.append(Caveat(entry["kind"], entry["sentence"], entry["fix"]))
     text = str(summary.get(WARNING) or "")
     return warnings if join_warnings(warnings) == text else [Caveat("other", text)]
+
+
+def _explain_noisy_target(summary: Mapping[str, Any]) -> tuple[str, str]:
+    """Return a sentence and a fix if noise has decided when a run or its baseline reached the target; else ("", "").
+
+    The fix names `target.value`, since that overrides `target.loss` and suits any metric.
+    """
+    noise = max(summary.get(NOISE, 0.0), summary.get(BASELINE_NOISE, 0.0))
+    if noise < NOISY:
+        return "", ""
+    metric = Target.of(summary).metric
+    sentence = f"the target lies in the noise of {metric}, which may have moved the time to it by {noise:.0%}"
+    return sentence, "set an easier target.value"

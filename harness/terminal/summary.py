@@ -10,7 +10,6 @@ from rich.text import Text
 from harness.target import DECIDED, NOISE, Target, is_rough
 from harness.terminal.calls import is_python_caller, reword_commands
 from harness.terminal.caveats import list_caveats
-from harness.terminal.goodput import goodput
 from harness.terminal.guesses import describe_own_step
 from harness.terminal.numbers import seconds, written
 from harness.terminal.predicted import known_error, period, pipeline, predicted, server, timed_as
@@ -18,6 +17,7 @@ from harness.terminal.primitives import primitives
 from harness.terminal.speedup import describe_self_speedup, describe_speedup, describe_spread, describe_tuning
 
 NOTABLE_NOISE = 0.02  # the summary leaves out a smaller `target/noise_frac`
+_LOST_TIMES = {"save_s": "saving", "lost_s": "lost steps", "detect_s": "detection", "restart_s": "restart"}
 
 
 def show(
@@ -65,7 +65,7 @@ def _list_results(summary: dict[str, Any]) -> list[tuple[str, str]]:
         ("advice", summary.get("target/advice") or summary.get("speedup/advice", "")),
         ("changed", summary.get("run/changes", "")),
         ("deaths", _describe_deaths(summary)),
-        ("goodput", goodput(summary, seconds)),
+        ("goodput", _describe_goodput(summary)),
         ("hardware", _describe_hardware(summary)),
         ("sim error", summary.get("sim/accuracy", "")),
         ("messages", _describe_messages(summary)),
@@ -319,3 +319,16 @@ def _describe_twin(summary: dict[str, Any]) -> str:
     ignored = f"without {summary['run/twin_ignores']}: " if "run/twin_ignores" in summary else ""
     parts = [summary.get("run/twin_advice"), ignored + summary.get("run/twin_command", "")]
     return ": ".join(filter(None, parts))
+
+
+def _describe_goodput(summary: dict[str, Any]) -> str:
+    """Return the goodput and where the rest of the time went; "" for a run without checkpoints and faults."""
+    if "goodput/frac" not in summary:
+        return ""
+    run_s = summary["time/run_s"]
+    counts = {"checkpoint": summary["goodput/checkpoints"], "fault": len(summary["goodput/faults"])}
+    events = " and ".join(f"{count:,} {noun}{'s' if count != 1 else ''}" for noun, count in counts.items())
+    parts = {words: summary[f"goodput/{part}"] / run_s for part, words in _LOST_TIMES.items()}
+    losses = ", ".join(f"{fraction:.1%} {words}" for words, fraction in parts.items() if fraction)
+    text = f"{summary['goodput/frac']:.1%} of {seconds(run_s, summary)}, with {events}"
+    return f"{text}: {losses}" if losses else text

@@ -19,7 +19,6 @@ from algorithms.parts.pipeline.held_stages import HeldStages
 from algorithms.parts.pipeline.known_stage import KnownStage
 from algorithms.parts.pipeline.schedules import Loss, PipelineSchedule
 from algorithms.parts.pipeline.sends import Sends
-from algorithms.parts.pipeline.static_shapes import with_static_shapes
 from algorithms.parts.split_models.checks import paths_differ
 from algorithms.parts.split_models.shared_batches import BatchReader
 from algorithms.parts.split_models.trace import trace_of
@@ -27,6 +26,7 @@ from algorithms.parts.step.weighing import Weighing, weighing_of
 from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.declarations.repeats import StagePasses, stage_passes
 from harness.core.worker import Worker
+from harness.environment.torch_private import InferenceMode, require
 from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.batch import Samples, move_to_device
@@ -206,7 +206,7 @@ class Passes:
             stages.append(stage)
         if self._is_last and self._problem.has_chunked_loss and not self._schedule.ends_losses_at_once:
             postpone_gradients_(stages[-1].submod)
-        schedule = with_static_shapes(self._schedule.over(stages, self._micro_batches, self._compute_next_loss))
+        schedule = _with_static_shapes(self._schedule.over(stages, self._micro_batches, self._compute_next_loss))
         for stage in stages:
             stage.sends = None if isinstance(schedule, Schedule1F1B) else self._sends  # 1F1B frees its sends itself
             # A transformer block ends with an addition, whose backward pass does not read the output.
@@ -248,3 +248,16 @@ def pad_micro_batches(counts: Sequence[int]) -> torch.Tensor:
     """
     parts = torch.arange(sum(counts)).split(list(counts))
     return torch.cat([torch.cat([part, part.new_zeros(counts[0] - len(part))]) for part in parts])
+
+
+def _with_static_shapes(schedule: Any) -> Any:
+    """Disable the schedule's messages that agree on static shapes and, in torch 2.15, connect the stages."""
+    require("pipeline parallelism")  # refuses a version of torch that lacks the private names
+    # The method has the first name up to torch 2.14, and the second in later versions.
+    schedule._warmup_p2p = schedule._initialize_pipeline_distributed_state = _set_static
+    return schedule
+
+
+def _set_static(stages: Sequence[Any], *_: Any, **__: Any) -> None:
+    for stage in stages:
+        stage._inference_mode = InferenceMode.STATIC

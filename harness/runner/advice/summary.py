@@ -1,26 +1,32 @@
 """Collects the advice on a run that has ended, as entries of its summary."""
 
 import shlex
+from pathlib import Path
 
+from harness.core.user_logs.logged import read_logged
+from harness.environment.wandb_calls.receivers import PLACES
+from harness.environment.wandb_calls.routing import EARLY
 from harness.records import accuracy
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
+from harness.records.record import has_run
 from harness.runner.advice.loading import advise_on_loading
-from harness.runner.advice.shard_sizes import warn_about_efficiency
 from harness.runner.advice.slowdown import explain_slowdown
 from harness.runner.advice.tune_command import summarize_tuning
 from harness.runner.advice.twin_command import summarize_twin
-from harness.runner.advice.unrecorded import warn_about_early_calls
 from harness.runner.baselines.references import References
 from harness.runner.baselines.setups import FOUND, make_sequential_baseline
 from harness.runner.evaluation.missed_target import blame_decayed_rate, diagnose_baseline
 from harness.runner.setup import Setup
+from harness.runner.shard_sizes import blame_unequal_shards
 from harness.settings.arguments import is_override
 from harness.terminal.calls import TWIN, find_changes
 from harness.terminal.caveats import Caveat, store_caveats_
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
 from harness.terminal.speedup import RATE_SOURCE
+
+LOW_EFFICIENCY = 0.7  # a statistical efficiency below this needs an explanation
 
 
 def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: References | None) -> None:
@@ -46,7 +52,7 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
         override = setup.taken_from.format_override(setup.settings.target)
         summary["target/advice"] += f"; to keep this target, add {override}"
     if outcome.failure is None and setup.invocation.has_directory:
-        store_caveats_(summary, [Caveat("unlogged", warn_about_early_calls(summary, setup.invocation.directory))])
+        store_caveats_(summary, [Caveat("unlogged", _warn_about_early_calls(summary, setup.invocation.directory))])
     if references is not None and outcome.failure is None:
         advise_on_speedup_(summary, setup, info, references)
 
@@ -67,3 +73,30 @@ def advise_on_speedup_(summary: Summary, setup: Setup, info: RunInfo, references
         summary[CHEAPER_STEP] = True  # a worker may be faster per sample than the baseline, which inflates the speedup
     summary.update(explain_slowdown(setup, summary, references))
     store_caveats_(summary, [warn_about_efficiency(setup, summary)])
+
+
+def warn_about_efficiency(setup: Setup, summary: Summary) -> Caveat | None:
+    """Return a warning if a run with unequal shards has a low statistical efficiency."""
+    efficiency = summary.get("stat/efficiency_ratio", summary.get("stat/efficiency_at_common_value"))
+    blame = blame_unequal_shards(setup) if efficiency is not None and efficiency < LOW_EFFICIENCY else ""
+    if not blame or any(blame in summary.get(key, "") for key in ("run/warning", "target/advice")):
+        return None
+    return Caveat("unfair", f"the statistical efficiency is no fair comparison, since {blame}")
+
+
+def _warn_about_early_calls(summary: Summary, folder: Path) -> str:
+    """Return a warning about the calls of `wandb` before training, which `EARLY` has collected; "" if none is lost."""
+    return "; ".join(filter(None, [_describe_lacking_keys(summary, folder), *sorted(EARLY.notices)]))
+
+
+def _describe_lacking_keys(summary: Summary, folder: Path) -> str:
+    """Return a sentence that names the keys from before training that the run lacks; "" if it has them all."""
+    if not EARLY.keys or not has_run(folder):
+        return ""
+    recorded = set(summary)
+    for samples in (0, summary.get("progress/sample")):  # the values logged at the start and at the end
+        recorded.update(read_logged(folder, samples).values)
+    lacking = [key for key in sorted(EARLY.keys) if key not in recorded and f"{key}_mean" not in recorded]
+    if not lacking:
+        return ""
+    return f"W&B has not got {', '.join(lacking)}, since nothing is recorded before training: log values {PLACES}"

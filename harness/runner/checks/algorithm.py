@@ -1,5 +1,6 @@
 """Refuses settings, problems and initial weights that the algorithm cannot train with."""
 
+import copy
 from dataclasses import replace
 
 from algorithms.parts.optimizers.embeddings import name_embeddings
@@ -9,6 +10,7 @@ from harness.runner.checks import Findings
 from harness.runner.program.evaluation_place import evaluates_on_workers
 from harness.runner.setup import Setup
 from harness.settings.options import names_of
+from harness.state.parts import find_users_parts
 
 
 def ask_algorithm(setup: Setup) -> list[str]:
@@ -68,3 +70,16 @@ def check_evaluation_place(setup: Setup) -> list[str]:
 def list_algorithm_notes(setup: Setup) -> list[str]:
     """Return the notes of the algorithm's own `preflight`."""
     return list(setup.preflight.notes)
+
+
+def note_shared_parts(setup: Setup) -> list[str]:
+    """Return a note for each of the user's parts of the algorithm that cannot be copied for each run and rank."""
+    notes = []
+    for path, part in find_users_parts(setup.algorithm).items():
+        try:
+            copy.deepcopy(part)
+        except Exception as error:
+            reason = f"{type(part).__name__} of {path} cannot be copied ({type(error).__name__}: {error})"
+            fix = "keep no state in it, or give it a method __deepcopy__"
+            notes.append(f"{reason}, so the baselines and all simulated ranks share it: {fix}")
+    return notes

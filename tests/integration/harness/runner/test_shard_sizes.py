@@ -12,7 +12,7 @@ from torch import nn
 
 from harness.errors import UserError
 from harness.runner.advice.remedies import suggest_remedy
-from harness.runner.advice.shard_sizes import warn_about_efficiency
+from harness.runner.advice.summary import warn_about_efficiency
 from harness.runner.baselines.setups import make_sequential
 from harness.runner.evaluation.missed_target import Advice, revise_target_advice
 from harness.runner.identity import identify_problem

@@ -11,7 +11,7 @@ from algorithms.parts.optimizers.built_in import Adam, PlainSGD
 from harness.errors import UserError
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.build import build_setup
-from harness.runner.evaluation.high_rate import describe_high_rate
+from harness.runner.evaluation.missed_target import describe_high_rate
 from harness.runner.identity import describe_run
 from harness.settings.composing import composed
 from twinclock import GradientAlgorithm, SharedModelAlgorithm

@@ -3,7 +3,7 @@
 import pytest
 from composed import checked, setup, summarize
 
-from harness.runner.evaluation.high_rate import describe_high_rate
+from harness.runner.evaluation.missed_target import describe_high_rate
 
 ADAM = ["problem=digits_mlp", "algorithm=all_reduce", "algorithm/optimizer=adamw", "hardware=sim_ethernet"]
 ADAM += ["hardware/compute=fixed", "hardware.num_workers=2", "budget.epochs=1"]
