@@ -28,7 +28,7 @@ from algorithms.parts.pipeline.chain_checks import check_chain, check_cuts
 from algorithms.parts.pipeline.held_stages import CutModel, HeldStages
 from algorithms.parts.pipeline.nesting import open_nested_layers
 from algorithms.parts.pipeline.stages import check_layered, check_stages
-from algorithms.parts.pipeline.stashing import InFlight, StashingStage
+from algorithms.parts.pipeline.stashing import StashedBatch, StashingStage
 from algorithms.parts.split_models.checks import check_no_hooks, notes_of_stages
 from algorithms.parts.split_models.flat_parameters import FlatParameters
 from algorithms.parts.split_models.local_parameters import observed_part
@@ -126,7 +126,7 @@ class PipeDream(SplitAlgorithm):
 
     def _expect_batches(
         self, worker: Worker, problem: Layered, stage: StashingStage, dropped_sizes: list[int]
-    ) -> Iterator[InFlight]:
+    ) -> Iterator[StashedBatch]:
         """Yield each batch once the stage has begun to receive its inputs. Add skipped ones to `dropped_sizes`."""
         for samples in worker.batches(problem, self.batch_size):
             if self.micro_batches_of(problem, samples) > 0:

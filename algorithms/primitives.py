@@ -31,7 +31,7 @@ UNTIMED = 2  # warm-up repetitions, because the first ones open connections
 Works = list[dist.Work | None]  # handles of operations in flight
 
 
-class Buffers:
+class Payloads:
     """The float32 tensors that primitives send and receive, for a message of `size_bytes`."""
 
     def __init__(self, worker: Worker, size_bytes: int) -> None:
@@ -53,10 +53,10 @@ class Buffers:
         return self.questions[rank : rank + 1]
 
 
-Primitive = Callable[[int, Buffers, bool], Works]  # (rank, buffers, whether the call blocks)
+Primitive = Callable[[int, Payloads, bool], Works]  # (rank, buffers, whether the call blocks)
 
 
-def push(rank: int, buffers: Buffers, blocks: bool) -> Works:
+def push(rank: int, buffers: Payloads, blocks: bool) -> Works:
     """Send the message of every other worker to worker 0."""
     if blocks:
         _push_in_turn(rank, buffers)
@@ -66,7 +66,7 @@ def push(rank: int, buffers: Buffers, blocks: bool) -> Works:
     return [dist.irecv(buffers.of(other), other) for other in buffers.others]
 
 
-def _push_in_turn(rank: int, buffers: Buffers) -> None:
+def _push_in_turn(rank: int, buffers: Payloads) -> None:
     if rank > 0:
         dist.send(buffers.message, 0)
         return
@@ -74,7 +74,7 @@ def _push_in_turn(rank: int, buffers: Buffers) -> None:
         dist.recv(buffers.of(other), other)
 
 
-def pull(rank: int, buffers: Buffers, blocks: bool) -> Works:
+def pull(rank: int, buffers: Payloads, blocks: bool) -> Works:
     """Send the message of worker 0 to every other worker, after the worker has requested it."""
     if blocks:
         _pull_in_turn(rank, buffers)
@@ -85,7 +85,7 @@ def pull(rank: int, buffers: Buffers, blocks: bool) -> Works:
     return [dist.isend(buffers.message, other) for other in buffers.others]
 
 
-def _pull_in_turn(rank: int, buffers: Buffers) -> None:
+def _pull_in_turn(rank: int, buffers: Payloads) -> None:
     if rank > 0:
         dist.send(buffers.question(rank), 0)
         dist.recv(buffers.message, 0)
@@ -95,32 +95,32 @@ def _pull_in_turn(rank: int, buffers: Buffers) -> None:
         dist.send(buffers.message, other)
 
 
-def broadcast(rank: int, buffers: Buffers, blocks: bool) -> Works:
+def broadcast(rank: int, buffers: Payloads, blocks: bool) -> Works:
     """Send the message of worker 0 to every other worker."""
     return [dist.broadcast(buffers.message, 0, async_op=not blocks)]
 
 
-def reduce(rank: int, buffers: Buffers, blocks: bool) -> Works:
+def reduce(rank: int, buffers: Payloads, blocks: bool) -> Works:
     """Send the sum of all messages to worker 0."""
     return [dist.reduce(buffers.message, 0, async_op=not blocks)]
 
 
-def all_reduce(rank: int, buffers: Buffers, blocks: bool) -> Works:
+def all_reduce(rank: int, buffers: Payloads, blocks: bool) -> Works:
     """Send the sum of all workers' messages to every worker."""
     return [dist.all_reduce(buffers.message, async_op=not blocks)]
 
 
-def all_gather(rank: int, buffers: Buffers, blocks: bool) -> Works:
+def all_gather(rank: int, buffers: Payloads, blocks: bool) -> Works:
     """Send each worker's message to every worker."""
     return [dist.all_gather_single(buffers.all, buffers.message, async_op=not blocks)]
 
 
-def reduce_scatter(rank: int, buffers: Buffers, blocks: bool) -> Works:
+def reduce_scatter(rank: int, buffers: Payloads, blocks: bool) -> Works:
     """Send each worker its shard of the sum of all messages."""
     return [dist.reduce_scatter_single(buffers.part, buffers.whole, async_op=not blocks)]
 
 
-def barrier(rank: int, buffers: Buffers, blocks: bool) -> Works:
+def barrier(rank: int, buffers: Payloads, blocks: bool) -> Works:
     """Wait until all workers have reached the barrier."""
     return [dist.barrier(async_op=not blocks)]
 
@@ -158,7 +158,7 @@ class Primitives(Algorithm):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         for size, primitive in self._list_measurements(worker.num_workers):
-            buffers = Buffers(worker, size)
+            buffers = Payloads(worker, size)
             key = f"primitives/{primitive.__name__}/{size}_bytes"
             for _ in range(UNTIMED):
                 time_primitive(worker, primitive, buffers)
@@ -174,7 +174,7 @@ class Primitives(Algorithm):
                 yield from ((size, primitive) for size in self.sizes_bytes)
 
 
-def time_primitive(worker: Worker, primitive: Primitive, buffers: Buffers) -> dict[str, float]:
+def time_primitive(worker: Worker, primitive: Primitive, buffers: Payloads) -> dict[str, float]:
     """Return the seconds of one blocking call, and of the start and the wait of one asynchronous call."""
     begin_s = _read_clock_after_barrier(worker)
     primitive(worker.rank, buffers, True)

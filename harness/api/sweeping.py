@@ -10,7 +10,7 @@ from harness.api.comparison import Comparison, compare
 from harness.api.notebook import note_printed
 from harness.api.running import Objects, in_own_process, make_arguments
 from harness.commands.sweeps import journal
-from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.journal import EndedJob
 from harness.errors import Diverged, TwinclockError, UserError, WorkerFailed
 from harness.records.record import Record, has_run
 
@@ -67,7 +67,7 @@ def sweep(
     return comparison
 
 
-def _describe_failure(job: Ended) -> str:
+def _describe_failure(job: EndedJob) -> str:
     name = f"job {job.number} ({job.label})" if job.label else f"job {job.number}"
     return f"in {name}, {job.result}"
 

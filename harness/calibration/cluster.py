@@ -27,7 +27,7 @@ from harness.terminal.progress import Progress
 HOST_PARTS = frozenset((parts.CORES, parts.STEPS, parts.MESSAGES, *parts.LIBRARIES, parts.KERNELS))
 
 
-class Cluster(NamedTuple):
+class ClusterResults(NamedTuple):
     """The results of a calibration.
 
     Args:
@@ -47,7 +47,7 @@ def assist_calibration(world: World) -> int:
     return follow(world, lambda job: job.program(world.rank, **components))  # waits for rank 0's job, and runs it
 
 
-def calibrate_cluster(world: World, folder: Path, name: str, progress: Progress) -> Cluster:
+def calibrate_cluster(world: World, folder: Path, name: str, progress: Progress) -> ClusterResults:
     """Measure the cluster as rank 0, and write its hardware files into a folder for --config-dir.
 
     Raises:
@@ -69,7 +69,7 @@ def calibrate_cluster(world: World, folder: Path, name: str, progress: Progress)
     origin = f"{processor()}, measured on {hosts} on {datetime.date.today()}"
     origin += f"; an all-reduce that was not fitted had an error of {signed(error)}"
     paths = cluster_files.write_cluster(folder, name, origin, link_constants, host_constants)
-    return Cluster({constant.name: constant for constant in link_constants}, error, paths)
+    return ClusterResults({constant.name: constant for constant in link_constants}, error, paths)
 
 
 def _check_hosts(world: World, timeout_s: float) -> str:

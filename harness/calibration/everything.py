@@ -13,7 +13,7 @@ from harness.calibration import files, memory, other_programs, parts, twins
 from harness.calibration.constant import Constant, warning
 from harness.calibration.deadlines import Deadlines
 from harness.calibration.files import Stored
-from harness.calibration.rounds import Rounds
+from harness.calibration.rounds import MeasuredRounds
 from harness.calibration.storing import SEATS, lock_calibration, seats, store_calibration
 from harness.environment.system import is_linux
 from harness.records import stored_calibration
@@ -58,7 +58,9 @@ class Calibration:
             measure = partial(memory.measure_main_memory, topology, is_quick)
             self._sizes += self._deadlines.call("measuring main memory", measure)
         transport = find_default_transport() if parts.SHARED in self._chosen | self._earlier.parts else "gloo"
-        self.rounds = Rounds(topology, machine.workers_offered, self._deadlines, self._chosen, is_quick, transport)
+        self.rounds = MeasuredRounds(
+            topology, machine.workers_offered, self._deadlines, self._chosen, is_quick, transport
+        )
         self._machine = machine
         self._lost_fracs: list[float] = []  # the fraction of a core that other programs took, at each check
 

@@ -41,7 +41,7 @@ _GUESS = {STEP: 3e-4, _LATENCY: 5e-5, "protocol.call_s": 2e-5, "protocol.skew": 
 _GUESS |= {"protocol.after_computing_s": 5e-5, "protocol.core_share": 0.3}
 
 
-class Timings(NamedTuple):
+class LinkTimings(NamedTuple):
     """The seconds of each case in each round, and the size of the large messages."""
 
     rounds: Sequence[Seconds]
@@ -70,17 +70,17 @@ class LinkLoops(Algorithm):
                 return
 
 
-def read_timings(metrics: Mapping[str, Any]) -> Timings:
+def read_timings(metrics: Mapping[str, Any]) -> LinkTimings:
     """Return the timings in the metrics of an execution of `LinkLoops`."""
     large_bytes = round(metrics[f"{_SIZE}_mean"])
     cases = _list_cases(large_bytes, messages.draw_batches)
     rounds: list[Seconds] = []
     while f"{UNFITTED}, round {len(rounds)}_mean" in metrics:  # there is a further round, since each one has this case
         rounds.append({case: metrics[f"{case}, round {len(rounds)}_mean"] for case in cases})
-    return Timings(rounds, large_bytes)
+    return LinkTimings(rounds, large_bytes)
 
 
-def fit_link(timings: Timings) -> tuple[list[Constant], float]:
+def fit_link(timings: LinkTimings) -> tuple[list[Constant], float]:
     """Return the constants of the network and the protocol, and their relative error in the case `UNFITTED`."""
     cases = _list_cases(timings.large_bytes, messages.draw_batches)
     unfitted = {UNFITTED: cases.pop(UNFITTED)}

@@ -34,7 +34,7 @@ UNTIMED, TIMED = 2, 4  # repetitions of a pass in a round
 
 
 @dataclass(frozen=True)
-class Call:
+class RecordedCall:
     """A recorded call of an operator."""
 
     operator: Any
@@ -58,7 +58,7 @@ class Call:
         return compute.time_flops_and_bytes(self.operator, self.inputs, self.options, self.output)
 
 
-Pass = dict[str, Call]  # the calls of a pass in order, each under a unique name
+Pass = dict[str, RecordedCall]  # the calls of a pass in order, each under a unique name
 
 
 class _Recorder(DispatchMode):
@@ -66,11 +66,11 @@ class _Recorder(DispatchMode):
 
     def __init__(self) -> None:
         super().__init__()
-        self.calls: list[Call] = []
+        self.calls: list[RecordedCall] = []
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         output = func(*args, **(kwargs or {}))
-        call = Call(func, args, kwargs or {}, output)
+        call = RecordedCall(func, args, kwargs or {}, output)
         is_free = func.is_view or func in ALIAS or call.name in ALLOCATE
         if func.namespace == "aten" and not is_free:
             self.calls.append(call)

@@ -42,7 +42,7 @@ _NO_COSTS = ("memory.", "machine.", "compute.cached_bytes_per_s", "compute.host_
 _PREFIXES = {"gloo": "", SHARED: f"{SHARED}."}  # how the names of each transport's cases and constants begin
 
 
-class Rounds:
+class MeasuredRounds:
     """The measurements of this machine so far.
 
     Args:

@@ -12,7 +12,7 @@ from harness.records.accuracy import signed
 from harness.terminal.commands import typed
 
 if TYPE_CHECKING:
-    from harness.calibration.cluster import Cluster
+    from harness.calibration.cluster import ClusterResults
 
 UNSTEADY = 0.1  # the rounds on an idle link agree on its bandwidth within this fraction
 FAR_OFF = 0.15  # on an idle link, the error in the case that is not fitted stays within this fraction
@@ -51,7 +51,7 @@ def run_cluster_calibration(folder: Path, name: str) -> int:
     return status
 
 
-def _print_results(cluster: Cluster, folder: Path, name: str) -> None:
+def _print_results(cluster: ClusterResults, folder: Path, name: str) -> None:
     fitted = cluster.constants["network.bandwidth_bytes_per_s"]
     bandwidth = fitted.value
     print(f"\nbandwidth   {bandwidth / 1e6:,.2f} MB/s ({8 * bandwidth / 1e6:,.1f} Mb/s) on the wire, in each direction")

@@ -24,7 +24,7 @@ from harness.records.tracking.wandb_revisions import Revision, revise, write_bas
 
 
 @dataclass(frozen=True)
-class Tracked:
+class TrackedRun:
     """A run, and the settings with which it is on W&B.
 
     Args:
@@ -46,13 +46,13 @@ class Tracked:
         return self.settings.direct_upload() != self.settings
 
 
-def find_baselines(tracked: Sequence[Tracked], on_server: Collection[str] = ()) -> dict[str, Tracked]:
+def find_baselines(tracked: Sequence[TrackedRun], on_server: Collection[str] = ()) -> dict[str, TrackedRun]:
     """Map the id of each baseline of the tracked runs to one run that uses it.
 
     A baseline counts only if the server has it (`on_server`), or if it can be uploaded from an offline folder or from
     a run's files. Baselines that are tracked runs themselves are left out.
     """
-    baselines: dict[str, Tracked] = {}
+    baselines: dict[str, TrackedRun] = {}
     for job in tracked:
         for baseline_id in _list_baseline_ids(job):
             if baseline_id in baselines:
@@ -64,7 +64,7 @@ def find_baselines(tracked: Sequence[Tracked], on_server: Collection[str] = ()) 
     return baselines
 
 
-def send_jobs(tracked: Sequence[Tracked], destination: Destination) -> list[str]:
+def send_jobs(tracked: Sequence[TrackedRun], destination: Destination) -> list[str]:
     """Upload runs, and return the ids of those that were deleted on the server."""
     present = destination.find_present([job.id for job in tracked])
     for job in tracked:
@@ -76,7 +76,7 @@ def send_jobs(tracked: Sequence[Tracked], destination: Destination) -> list[str]
     return destination.send({job.id: list_offline(job.settings, job.id) for job in tracked})
 
 
-def restore_baselines(tracked: Sequence[Tracked], destination: Destination) -> dict[str, list[Path]]:
+def restore_baselines(tracked: Sequence[TrackedRun], destination: Destination) -> dict[str, list[Path]]:
     """Write missing offline folders of baselines again, and return the folders by id. An uploaded one may have none."""
     ids = set()
     for job in tracked:
@@ -91,7 +91,7 @@ def restore_baselines(tracked: Sequence[Tracked], destination: Destination) -> d
     return baselines
 
 
-def _list_baseline_ids(job: Tracked) -> list[str]:
+def _list_baseline_ids(job: TrackedRun) -> list[str]:
     """Return the ids of the baseline with which a run has ended, and of the one that its sweep has chosen."""
     return list(filter(None, (own_id(job.run), job.run.summary.get(ID))))
 
@@ -101,7 +101,7 @@ def _has_folder(settings: WandB, baseline_id: str) -> bool:
     return any(is_in_project(settings, folder, baseline_id) for folder in folders(settings, baseline_id))
 
 
-def _read_baseline(job: Tracked, baseline_id: str) -> Reference | None:
+def _read_baseline(job: TrackedRun, baseline_id: str) -> Reference | None:
     """Return a run's baseline; None unless `baseline_id` is the one that the run's summary names now."""
     logs_baselines = LABEL in job.run.manifest  # versions that wrote no label also sent no baselines to W&B
     if not logs_baselines or baseline_id != job.run.summary.get(ID):
@@ -126,5 +126,5 @@ def _is_lacking(present: Present, run_id: str, num_rows: int) -> bool:
     return run_id not in present or present[run_id] < min(num_rows, MAX_ROWS)  # W&B gets no more rows of a longer run
 
 
-def _read_revision(job: Tracked) -> Revision:
+def _read_revision(job: TrackedRun) -> Revision:
     return Revision.from_record(replace(job.settings, mode="offline"), Record(job.run.directory))

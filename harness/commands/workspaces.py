@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from harness.commands.dashboard_runs import Tracked, find_baselines, restore_baselines, send_jobs
+from harness.commands.dashboard_runs import TrackedRun, find_baselines, restore_baselines, send_jobs
 from harness.compare.ranking.references import own_id
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
@@ -119,18 +119,18 @@ def _read_unfinished(skipped: Sequence[Skipped]) -> list[Run]:
     return runs
 
 
-def _group_by_project(runs: Sequence[Run], unfinished: Sequence[Run]) -> list[list[Tracked]]:
+def _group_by_project(runs: Sequence[Run], unfinished: Sequence[Run]) -> list[list[TrackedRun]]:
     """Return the runs that are on W&B, grouped by their project, since a workspace belongs to one."""
-    projects: dict[tuple[str | None, str], list[Tracked]] = {}
+    projects: dict[tuple[str | None, str], list[TrackedRun]] = {}
     for number, run in enumerate([*runs, *unfinished]):
         if settings := _find_settings(run.directory, run.manifest):
-            tracked = Tracked(run, settings, is_compared=number < len(runs))
+            tracked = TrackedRun(run, settings, is_compared=number < len(runs))
             upload = settings.direct_upload()
             projects.setdefault((upload.entity, upload.project), []).append(tracked)
     return list(projects.values())
 
 
-def _note_unused_variables(tracked: Sequence[Tracked]) -> Iterator[str]:
+def _note_unused_variables(tracked: Sequence[TrackedRun]) -> Iterator[str]:
     settings = tracked[0].settings.direct_upload()
     for variable, name in (("WANDB_ENTITY", settings.entity), ("WANDB_PROJECT", settings.project)):
         requested = os.environ.get(variable)
@@ -138,11 +138,11 @@ def _note_unused_variables(tracked: Sequence[Tracked]) -> Iterator[str]:
             yield f"note: {variable}={requested} does not apply to {counted(len(tracked), 'run')} that named {name}"
 
 
-def _list_unsent_folders(tracked: Sequence[Tracked]) -> list[Path]:
+def _list_unsent_folders(tracked: Sequence[TrackedRun]) -> list[Path]:
     return list(dict.fromkeys(folder for job in tracked for folder in unsent(job.settings, job.id)))
 
 
-def _upload_or_keep(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
+def _upload_or_keep(tracked: Sequence[TrackedRun], paths: Sequence[str]) -> Iterator[str]:
     """Upload the workspace if the server has all its runs. Else, or if that fails, write it to a file."""
     if tracked[0].settings.mode == "online" and not _list_unsent_folders(tracked):
         try:
@@ -154,7 +154,7 @@ def _upload_or_keep(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterato
     yield from _offer_commands(tracked, paths)
 
 
-def _upload(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
+def _upload(tracked: Sequence[TrackedRun], paths: Sequence[str]) -> Iterator[str]:
     """Upload the runs, their baselines, the report and the workspace; yield lines to print."""
     from harness.records.tracking import wandb_runs  # noqa: PLC0415 - wandb takes a second to import
 
@@ -186,7 +186,7 @@ def _upload(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
     yield f"dashboard   {url}"
 
 
-def _save_workspace(tracked: Sequence[Tracked], paths: Sequence[str]) -> Path:
+def _save_workspace(tracked: Sequence[TrackedRun], paths: Sequence[str]) -> Path:
     """Write the workspace to a file instead of uploading it, and return that file."""
     settings = tracked[0].settings.direct_upload()
     workspace = _make_workspace(tracked, paths, settings.entity or "", _write_report(tracked), {})
@@ -200,13 +200,13 @@ def _save_workspace(tracked: Sequence[Tracked], paths: Sequence[str]) -> Path:
     return file
 
 
-def _offer_commands(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
+def _offer_commands(tracked: Sequence[TrackedRun], paths: Sequence[str]) -> Iterator[str]:
     """Yield the commands that show offline runs in the terminal, and that upload them."""
     yield from _offer_leet(tracked, paths)
     yield f"to upload   WANDB_MODE=online {typed('dashboard')} {shlex.join(paths)}"
 
 
-def _offer_leet(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
+def _offer_leet(tracked: Sequence[TrackedRun], paths: Sequence[str]) -> Iterator[str]:
     """Yield the command that shows just these runs and their baselines in W&B's terminal viewer, if linking works."""
     jobs: dict[Path, str] = {}
     for job in tracked:
@@ -225,7 +225,7 @@ def _offer_leet(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[st
         yield f"to view     wandb leet {shlex.quote(shown(view))}"
 
 
-def _write_report(tracked: Sequence[Tracked]) -> ShownReport | None:
+def _write_report(tracked: Sequence[TrackedRun]) -> ShownReport | None:
     """Write the report's figures and table as an offline run of W&B; None if no run can be compared."""
     try:
         from harness.records.tracking.wandb_workspace import ShownReport  # noqa: PLC0415 - imports wandb
@@ -262,13 +262,13 @@ def _has_number(config: Mapping[str, Any], setting: str) -> bool:
     return isinstance(value, int | float)
 
 
-def _has_outdated_curves(job: Tracked) -> bool:
+def _has_outdated_curves(job: TrackedRun) -> bool:
     """Return whether a run has sent speedup curves against a baseline that its sweep has replaced since."""
     # `own_id` is the baseline that the run had when it ended, and the summary's `ID` is the one that it has now.
     return job.settings.mode == "online" and own_id(job.run) not in (job.run.summary.get(ID), job.run.id)
 
 
-def _list_row_keys(job: Tracked, with_ratios: bool) -> set[str]:
+def _list_row_keys(job: TrackedRun, with_ratios: bool) -> set[str]:
     """Return the keys of the numbers in a run's rows on W&B, with or without its curves against the baseline."""
     keys: set[str] = set()
     with suppress(UserError):  # its history may be damaged
@@ -283,7 +283,7 @@ def _list_row_keys(job: Tracked, with_ratios: bool) -> set[str]:
     return keys
 
 
-def _list_whole_groups(tracked: Sequence[Tracked], paths: Sequence[str]) -> list[str]:
+def _list_whole_groups(tracked: Sequence[TrackedRun], paths: Sequence[str]) -> list[str]:
     """Return the groups on W&B of the sweeps that were named as a whole, and not by some of their jobs.
 
     A group whose name the user has chosen is left out, since it may have the runs of other sweeps too.
@@ -298,7 +298,7 @@ def _list_whole_groups(tracked: Sequence[Tracked], paths: Sequence[str]) -> list
     return list(dict.fromkeys(groups))
 
 
-def _has_labelled_seeds(tracked: Sequence[Tracked]) -> bool:
+def _has_labelled_seeds(tracked: Sequence[TrackedRun]) -> bool:
     """Return whether several runs share a label on W&B, and each label marks just the seeds that the report averages.
 
     Runs of separate commands may differ in settings that the label leaves out.
@@ -314,7 +314,7 @@ def _has_labelled_seeds(tracked: Sequence[Tracked]) -> bool:
 
 
 def _make_workspace(
-    tracked: Sequence[Tracked],
+    tracked: Sequence[TrackedRun],
     paths: Sequence[str],
     entity: str,
     report: ShownReport | None,

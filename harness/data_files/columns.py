@@ -12,7 +12,7 @@ import numpy as np
 from harness.data_files.cells import TEXT, folded, listed, texts
 from harness.data_files.csv_file import read_cells
 from harness.data_files.frames import is_json, read_json, read_parquet
-from harness.data_files.header import HEAD, POSITION, Start, find_start, is_unnamed
+from harness.data_files.header import HEAD, POSITION, FirstRow, find_start, is_unnamed
 from harness.data_files.text import read_lines
 from harness.errors import UserError
 
@@ -94,7 +94,7 @@ def read_columns(path: Path, label: str, header: bool | None = None) -> Columns:
         return _read_csv_columns(path, chain(head[start.skipped :], lines), start, has_title)
 
 
-def _read_csv_columns(path: Path, lines: Iterator[str], start: Start, has_title: bool) -> Columns:
+def _read_csv_columns(path: Path, lines: Iterator[str], start: FirstRow, has_title: bool) -> Columns:
     header = start.cells if start.is_header else list(map(str, range(len(start.cells))))
     positions = _locate_named_columns(path, header)
     cells, ends = read_cells(path, lines, start, width=max(positions.values()) + 1)

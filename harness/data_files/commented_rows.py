@@ -34,7 +34,7 @@ _NUMBERS = re.compile(r"""[-+\d\s.,;|eE"'{}]*""")  # text that has only numbers,
 _ATTRIBUTES = re.compile(r"\{'.*\}")  # networkx writes an edge's attributes as a dictionary, which may have commas
 
 
-class Row(NamedTuple):
+class TextLine(NamedTuple):
     """A line that is not empty.
 
     Args:
@@ -52,8 +52,8 @@ class CommentedRows(NamedTuple):
     """The rows of a file, and the lines that are only comments, which are split in the same way."""
 
     separator: str
-    rows: list[Row]
-    comments: list[Row]
+    rows: list[TextLine]
+    comments: list[TextLine]
 
 
 def read_commented_rows(path: str, field: str) -> CommentedRows:
@@ -79,9 +79,11 @@ def read_commented_rows(path: str, field: str) -> CommentedRows:
             raise UserError(f"line {number} of {field}={path} is not CSV ({error}): {fix}", field) from error
         cells = _clean_cells(cells)
         if cells:
-            rows.append(Row(number, text, cells))
+            rows.append(TextLine(number, text, cells))
         elif text.lstrip().startswith(("#", "%")):
-            comments.append(Row(number, text, _clean_cells(text.split(None if separator == BLANKS else separator))))
+            comments.append(
+                TextLine(number, text, _clean_cells(text.split(None if separator == BLANKS else separator)))
+            )
         number += num_lines
     return CommentedRows(separator, rows, comments)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 
 from harness.data_files.cells import TEXT, check_room, texts
-from harness.data_files.header import BLANKS, Start, tabbed
+from harness.data_files.header import BLANKS, FirstRow, tabbed
 from harness.errors import UserError
 
 _CHUNK_ROWS = 256  # pandas parses at least this many rows at a time, and about `_CHUNK_CELLS` cells
@@ -18,7 +18,7 @@ _CHUNK_CELLS = 1 << 17
 _TOTALS = ("total", "totals", "grand total", "sum")
 
 
-def read_cells(path: Path, lines: Iterator[str], start: Start, width: int) -> tuple[np.ndarray, np.ndarray]:
+def read_cells(path: Path, lines: Iterator[str], start: FirstRow, width: int) -> tuple[np.ndarray, np.ndarray]:
     """Return the first `width` cells of each row that is not empty, and the line on which each row ends.
 
     Args:
@@ -65,7 +65,7 @@ def _may_repeat(header: list[str], cells: np.ndarray) -> bool:
 
 
 def _check_rows(
-    path: Path, lines: Iterator[str], separator: str, start: Start, width: int
+    path: Path, lines: Iterator[str], separator: str, start: FirstRow, width: int
 ) -> Iterator[tuple[int, str]]:
     """Yield the number of each row's last line, and its text.
 

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 from harness.data_files.cache_folder import cache
 from harness.data_files.downloads import fetch_files
-from harness.data_files.published import SOURCES, Source
+from harness.data_files.published import SOURCES, PublishedFile
 from harness.data_files.unpacking import SUFFIXES
 from harness.environment.claims import claim
 from harness.environment.seals import is_cut_off
@@ -104,10 +104,10 @@ def find_folder(path: str, field: str = "problem.path", download: bool = False) 
     return folder
 
 
-def _find_source(path: str) -> tuple[str, Source | None]:
+def _find_source(path: str) -> tuple[str, PublishedFile | None]:
     """Return the name under which the cache keeps a data set, and where it is downloaded from, if that is known."""
     if _is_address(path):
-        return _name_download(path), Source(path)
+        return _name_download(path), PublishedFile(path)
     for name, source in SOURCES.items():
         if _strip_suffixes(name) == _strip_suffixes(path):
             return name, source

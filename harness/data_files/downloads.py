@@ -17,7 +17,7 @@ from typing import IO
 from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TimeRemainingColumn
 
-from harness.data_files.published import Source
+from harness.data_files.published import PublishedFile
 from harness.environment.hidden import scrubbed
 from harness.environment.screen import is_screen
 from harness.environment.seals import seal_file
@@ -27,7 +27,7 @@ _SILENCE_S = 30.0  # time without a byte from the server after which a download 
 _CHUNK_BYTES = 2**16
 
 
-def fetch_files(source: Source, folder: Path, names: Sequence[str], field: str) -> None:
+def fetch_files(source: PublishedFile, folder: Path, names: Sequence[str], field: str) -> None:
     """Download one file, or an archive with several, and store them under these names in a folder.
 
     Raises:
@@ -65,7 +65,7 @@ def _write_whole(place: Path) -> Iterator[IO[bytes]]:
     seal_file(place)
 
 
-def _download(source: Source, file: IO[bytes]) -> None:
+def _download(source: PublishedFile, file: IO[bytes]) -> None:
     checksum = hashlib.new(source.hash_name, usedforsecurity=False)
     columns = BarColumn(), DownloadColumn(), TimeRemainingColumn()
     bar = Progress(*columns, console=Console(stderr=True), transient=True, disable=not is_screen(sys.stderr))

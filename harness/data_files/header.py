@@ -29,7 +29,7 @@ _COMPARED = 200  # the number of columns that are inspected to detect a header, 
 _Verdict = Literal["header", "probably header", "sample"]
 
 
-class Start(NamedTuple):
+class FirstRow(NamedTuple):
     """The first row of a table, or any row that this module considers for that role.
 
     Args:
@@ -76,7 +76,7 @@ def find_separator(head: Sequence[str]) -> str:
     return table[0].separator if table else ","
 
 
-def find_start(path: Path, head: Sequence[str], label: str, header: bool | None) -> Start:
+def find_start(path: Path, head: Sequence[str], label: str, header: bool | None) -> FirstRow:
     """Return the first row of the table in a file with these first lines.
 
     Args:
@@ -114,7 +114,7 @@ def find_start(path: Path, head: Sequence[str], label: str, header: bool | None)
     raise UserError(f"problem.label={label} is not in the header of {path}: use one of {listed(table[0].cells)}")
 
 
-def _split_rows(head: Sequence[str], separator: str) -> list[Start]:
+def _split_rows(head: Sequence[str], separator: str) -> list[FirstRow]:
     """Return the rows that have several cells with this separator."""
     lines, delimiter = (list(map(tabbed, head)), "\t") if separator == BLANKS else (head, separator)
     rows = []
@@ -123,13 +123,13 @@ def _split_rows(head: Sequence[str], separator: str) -> list[Start]:
         reader = csv.reader(lines[skipped:], delimiter=delimiter, skipinitialspace=True)
         with suppress(csv.Error):
             if len(cells := list(map(cleaned, next(reader)))) > 1 and any(cells):
-                rows.append(Start(separator, skipped, cells))
+                rows.append(FirstRow(separator, skipped, cells))
         has_found_row = bool(rows) and rows[-1].skipped == skipped
         skipped += reader.line_num if has_found_row else 1  # a row with quotes may span several lines
     return rows
 
 
-def _choose_table(rows: dict[str, list[Start]]) -> list[Start]:
+def _choose_table(rows: dict[str, list[FirstRow]]) -> list[FirstRow]:
     """Return the best table that a separator gives. Each separator's table is its rows of the most frequent length."""
     tables = []
     for candidates in filter(None, rows.values()):
@@ -138,7 +138,7 @@ def _choose_table(rows: dict[str, list[Start]]) -> list[Start]:
         table = [row for row in candidates if len(row.cells) == width]
         tables.append(list(dropwhile(lambda row: _count_filled(row) == 1, table)))  # without the lines of a title
 
-    def rate_table(table: list[Start]) -> tuple[bool, float, int]:
+    def rate_table(table: list[FirstRow]) -> tuple[bool, float, int]:
         """Prefer a table with nearly the most rows, then more numbers in its last rows, then a rarer separator."""
         separator = table[0].separator
         cells = [cell for row in table[-5:] for cell in _take_ends(row.cells)]
@@ -155,7 +155,7 @@ def _choose_table(rows: dict[str, list[Start]]) -> list[Start]:
     return max(filter(None, tables), key=rate_table, default=[])
 
 
-def _find_label_row(rows: dict[str, list[Start]], label: str, table: list[Start]) -> Start | None:
+def _find_label_row(rows: dict[str, list[FirstRow]], label: str, table: list[FirstRow]) -> FirstRow | None:
     """Return the first row that has the label in a cell. Rows split at blanks count only if the table is."""
     candidates = [row for separator in _SEPARATORS[:-1] for row in rows[separator]]
     candidates.sort(key=lambda row: (row.skipped, -_count_filled(row)))
@@ -167,7 +167,7 @@ def _find_label_row(rows: dict[str, list[Start]], label: str, table: list[Start]
     return None
 
 
-def _judge_label_row(row: Start, below: list[Start], label: str, is_first: bool) -> _Verdict:
+def _judge_label_row(row: FirstRow, below: list[FirstRow], label: str, is_first: bool) -> _Verdict:
     """Judge a row that has the label in a cell, by the rows below it. `is_first` says whether it begins the table."""
     evidence = _gather_evidence(row, below)
     is_number = math.isfinite(_parse_number(label))
@@ -192,7 +192,7 @@ def _judge_label_row(row: Start, below: list[Start], label: str, is_first: bool)
     return "sample" if is_value or not is_first else "probably header"
 
 
-def _is_only_a_name(row: Start, below: list[Start], label: str) -> bool:
+def _is_only_a_name(row: FirstRow, below: list[FirstRow], label: str) -> bool:
     """Return whether a label is neither a position nor a value that the rows below have too."""
     is_position = POSITION.fullmatch(label) and int(label) <= len(row.cells)
     is_value = math.isfinite(_parse_number(label)) and not label.isdecimal()
@@ -200,7 +200,7 @@ def _is_only_a_name(row: Start, below: list[Start], label: str) -> bool:
     return not (is_position or is_value or is_repeated)
 
 
-def _is_header(row: Start, below: list[Start]) -> bool | None:
+def _is_header(row: FirstRow, below: list[FirstRow]) -> bool | None:
     """Return whether the first row is a header, without help from the label; None if the rows do not show it."""
     evidence = _gather_evidence(row, below)
     if evidence.names:
@@ -211,7 +211,7 @@ def _is_header(row: Start, below: list[Start]) -> bool | None:
     return False if evidence.numbers or is_mostly_repeated else None
 
 
-def _check_position(path: Path, row: Start, label: str, header: bool | None) -> None:
+def _check_position(path: Path, row: FirstRow, label: str, header: bool | None) -> None:
     """Refuse a label that is the name of one column and the position of another, unless the user has chosen."""
     if header or not POSITION.fullmatch(label) or not 0 <= int(label) < len(row.cells):
         return
@@ -222,7 +222,7 @@ def _check_position(path: Path, row: Start, label: str, header: bool | None) -> 
         raise UserError(f"{cause}: {fix}")
 
 
-def _gather_evidence(row: Start, below: list[Start]) -> _Evidence:
+def _gather_evidence(row: FirstRow, below: list[FirstRow]) -> _Evidence:
     """Compare each cell of a row with its column. `_parse_number` gives nan for missing cells, and inf for text."""
     rows_below = (_take_ends(other.cells[: len(row.cells)]) for other in below if other.cells != row.cells)
     names = 0
@@ -260,5 +260,5 @@ def _take_ends(cells: list[str]) -> list[str]:
     return cells if len(cells) <= _COMPARED else cells[: _COMPARED // 2] + cells[-_COMPARED // 2 :]
 
 
-def _count_filled(row: Start) -> int:
+def _count_filled(row: FirstRow) -> int:
     return len(row.cells) - row.cells.count("")

@@ -15,7 +15,7 @@ from decimal import Decimal
 import numpy as np
 
 from harness.data_files.cells import MISSING, folded, number
-from harness.data_files.commented_rows import SPREADSHEET_ERROR, Row, read_commented_rows
+from harness.data_files.commented_rows import SPREADSHEET_ERROR, TextLine, read_commented_rows
 from harness.data_files.header import BLANKS, HEAD, is_unnamed
 from harness.errors import UserError
 
@@ -39,13 +39,13 @@ class KnownColumns:
     path: str
     field: str
     separator: str
-    rows: list[Row]
-    comments: list[Row]
+    rows: list[TextLine]
+    comments: list[TextLine]
     names: list[str]
     is_named: bool
     count: int | None
 
-    def make_error(self, row: Row, rule: str) -> UserError:
+    def make_error(self, row: TextLine, rule: str) -> UserError:
         """Return the error for a row that breaks a rule, or for the spreadsheet's error in it."""
         for cell in row.cells:
             if cell.startswith("#") and SPREADSHEET_ERROR.match(f"{cell},0"):  # some errors match only before a cell
@@ -130,7 +130,7 @@ def _parse_plain_number(cell: str, style: str) -> float:
     return math.inf if re.search("[%$€£¥]", cell) else number(cell, style)
 
 
-def _split_again(row: Row, width: int) -> Row:
+def _split_again(row: TextLine, width: int) -> TextLine:
     """Split a row of numbers that is still one cell, because it has another separator than the rest of its file."""
     if len(row.cells) > 1:
         return row
@@ -139,7 +139,7 @@ def _split_again(row: Row, width: int) -> Row:
     return row._replace(cells=cells) if has_numbers else row
 
 
-def _drop_empty_columns(rows: list[Row]) -> list[Row]:
+def _drop_empty_columns(rows: list[TextLine]) -> list[TextLine]:
     """Return the rows without the columns that none of them fills, such as the margin of a spreadsheet."""
     width = max((len(row.cells) for row in rows), default=0)
     filled: set[int] = set()
@@ -153,7 +153,7 @@ def _drop_empty_columns(rows: list[Row]) -> list[Row]:
     return narrowed
 
 
-def _lacks_cell_above_row_numbers(rows: list[Row], width: int) -> bool:
+def _lacks_cell_above_row_numbers(rows: list[TextLine], width: int) -> bool:
     """Return whether the first row is a header that is one cell short because the rows begin with their numbers.
 
     A header may also leave out a last column, such as the weights. But only pandas, with blanks as separators, indents
@@ -173,7 +173,7 @@ def _lacks_cell_above_row_numbers(rows: list[Row], width: int) -> bool:
     return is_marked and _is_heading(header._replace(cells=["", *header.cells]), width)
 
 
-def _find_data(rows: list[Row], patterns: Sequence[str], has_count: bool) -> int:
+def _find_data(rows: list[TextLine], patterns: Sequence[str], has_count: bool) -> int:
     """Return the index of the first row below the title, the header and the count."""
     width = len(patterns)
     start = 0
@@ -198,11 +198,11 @@ def _find_data(rows: list[Row], patterns: Sequence[str], has_count: bool) -> int
     return len(rows)
 
 
-def _is_count(row: Row) -> bool:
+def _is_count(row: TextLine) -> bool:
     return len(row.cells) == 1 and parse_whole_number(row.cells[0]) is not None
 
 
-def _is_heading(row: Row, width: int) -> bool:
+def _is_heading(row: TextLine, width: int) -> bool:
     """Return whether a row is a title or a header, and not data with a mistake."""
     if row.cells == ["", *map(str, range(max(width, len(row.cells) - 1)))]:  # pandas numbers columns that have no names
         return True
@@ -210,7 +210,7 @@ def _is_heading(row: Row, width: int) -> bool:
     return all(cell[0].isalpha() and cell.lower() not in MISSING and not cell.startswith("Err:") for cell in cells)
 
 
-def _find_header(above: list[Row], rows: list[Row], separator: str, width: int) -> Row | None:
+def _find_header(above: list[TextLine], rows: list[TextLine], separator: str, width: int) -> TextLine | None:
     """Return the last row above the data with enough cells for a header. Blanks may also split a title into cells."""
     headings = [row for row in above if len(row.cells) >= width]
     if not headings:
@@ -219,7 +219,7 @@ def _find_header(above: list[Row], rows: list[Row], separator: str, width: int) 
     return None if is_title else headings[-1]
 
 
-def _find_commented_header(comments: list[Row], first: list[Row], patterns: Sequence[str]) -> Row | None:
+def _find_commented_header(comments: list[TextLine], first: list[TextLine], patterns: Sequence[str]) -> TextLine | None:
     """Return the last comment above the data, if it names their columns. `first` has their first row, if any."""
     above = [comment for comment in comments if first and comment.line < first[0].line]
     if not above:
@@ -238,7 +238,7 @@ def _match_columns(names: Sequence[str], patterns: Sequence[str]) -> list[list[i
     return matches
 
 
-def _choose_columns(header: Row, patterns: Sequence[str], source: str) -> tuple[list[int], bool]:
+def _choose_columns(header: TextLine, patterns: Sequence[str], source: str) -> tuple[list[int], bool]:
     """Return the positions of the known columns, and whether no other choice is possible.
 
     A known column that has none of its usual names takes the first column that is left. A column with a name such as
@@ -267,7 +267,7 @@ def _has_row_numbers(name: str) -> bool:
     return is_unnamed(name) or bool(_ROW_NUMBERS.fullmatch(folded(name)))
 
 
-def _order_cells(row: Row, positions: list[int], left_out: set[int]) -> Row:
+def _order_cells(row: TextLine, positions: list[int], left_out: set[int]) -> TextLine:
     if len(row.cells) == len(positions) and positions == list(range(len(positions))):
         return row
     known_cells = [row.cells[position] if position < len(row.cells) else "" for position in positions]

@@ -14,7 +14,7 @@ import torch
 
 from harness.data_files.growing import Growing
 from harness.data_files.kept import Arrays, kept
-from harness.data_files.text import Block, blocks
+from harness.data_files.text import LineBlock, blocks
 from harness.errors import UserError
 from harness.kernels.libsvm_text import parse
 from harness.kernels.sparse_rows import SparseRows
@@ -115,7 +115,7 @@ def _parse_text(path: Path) -> Arrays:
     return arrays.whole()
 
 
-def _explain_bad_line(path: Path, block: Block, at: int) -> UserError:
+def _explain_bad_line(path: Path, block: LineBlock, at: int) -> UserError:
     """Return the error for a line that is not LIBSVM text, with the reason."""
     line = block.line + block.text.count(b"\n", 0, at)
     before = block.text[:at].rpartition(b"\n")[2]

@@ -8,7 +8,7 @@ LIBSVM page (Chang and Lin, ACM TIST 2011).
 from typing import NamedTuple
 
 
-class Source(NamedTuple):
+class PublishedFile(NamedTuple):
     """The address and checksum of a file of a data set.
 
     Args:
@@ -47,20 +47,22 @@ _FASHION_FILES = {
     "t10k-images-idx3-ubyte.gz": "bef4ecab320f06d8554ea6380940ec79",
     "t10k-labels-idx1-ubyte.gz": "bb300cfdad3c16e7a12a480ee83cd310",
 }
-_CIFAR = Source("https://www.cs.toronto.edu/~kriz/cifar-10-binary.tar.gz", "c32a1d4ab5d03f1284b67883e8d87530", True)
+_CIFAR = PublishedFile(
+    "https://www.cs.toronto.edu/~kriz/cifar-10-binary.tar.gz", "c32a1d4ab5d03f1284b67883e8d87530", True
+)
 _CIFAR_FILES = [*(f"data_batch_{part}.bin" for part in range(1, 6)), "test_batch.bin"]
 _MOVIELENS_ZIP = "https://files.grouplens.org/datasets/movielens/ml-1m.zip"
-_MOVIELENS = Source(_MOVIELENS_ZIP, "c4d9eecfca2ab87c1945afe126590906", is_archive=True)
-_SHAKESPEARE = Source(
+_MOVIELENS = PublishedFile(_MOVIELENS_ZIP, "c4d9eecfca2ab87c1945afe126590906", is_archive=True)
+_SHAKESPEARE = PublishedFile(
     "https://raw.githubusercontent.com/karpathy/char-rnn/master/data/tinyshakespeare/input.txt",
     "86c4e6aa9db7c042ec79f339dcb96d42b0075e16b8fc2e86bf0ca57e2dc565ed",
     hash_name="sha256",
 )
 
 SOURCES = {  # by the path of a file in the user's cache
-    **{name: Source(_LIBSVM + name) for name in _ON_LIBSVM_PAGE},
-    **{f"mnist/{name}": Source(_MNIST + name, md5) for name, md5 in _MNIST_FILES.items()},
-    **{f"fashion-mnist/{name}": Source(_FASHION + name, md5) for name, md5 in _FASHION_FILES.items()},
+    **{name: PublishedFile(_LIBSVM + name) for name in _ON_LIBSVM_PAGE},
+    **{f"mnist/{name}": PublishedFile(_MNIST + name, md5) for name, md5 in _MNIST_FILES.items()},
+    **{f"fashion-mnist/{name}": PublishedFile(_FASHION + name, md5) for name, md5 in _FASHION_FILES.items()},
     **{f"cifar-10-batches-bin/{name}": _CIFAR for name in _CIFAR_FILES},
     "ml-1m/ratings.dat": _MOVIELENS,
     "tinyshakespeare.txt": _SHAKESPEARE,

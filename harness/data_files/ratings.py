@@ -14,7 +14,7 @@ import numpy as np
 from harness.data_files.growing import Growing
 from harness.data_files.kept import Arrays, kept
 from harness.data_files.known_ratings import Ratings, numbered
-from harness.data_files.table import NOTHING, Layout, layout
+from harness.data_files.table import NOTHING, TableLayout, layout
 from harness.data_files.text import blocks
 from harness.data_files.text_ids import not_a_rating, read_text_ids
 from harness.data_files.user_names import note_doubtful_users
@@ -66,7 +66,7 @@ def _parse(path: Path) -> Arrays:
     return arrays
 
 
-def _read_integer_ids(path: Path, form: Layout) -> tuple[Ratings, None, str] | None:
+def _read_integer_ids(path: Path, form: TableLayout) -> tuple[Ratings, None, str] | None:
     """Return the ratings, no names, and examples of numbers with commas; None if `read_text_ids` is needed."""
     arrays = Growing(path, _COLUMNS)  # `end` returns free room in an array, and `fill` records how much of it was used
     rows = 0
@@ -90,7 +90,7 @@ def _read_integer_ids(path: Path, form: Layout) -> tuple[Ratings, None, str] | N
     return Ratings(**arrays.whole()), None, " ".join(comma_examples)
 
 
-def _detect_layout(path: Path, text: str) -> Layout:
+def _detect_layout(path: Path, text: str) -> TableLayout:
     """Return the layout of a file that begins with this text, or else raise an error that quotes its first line."""
     lines = text.split("\n", 100)[:100]
     form = layout(lines)
@@ -102,7 +102,7 @@ def _detect_layout(path: Path, text: str) -> Layout:
     return form
 
 
-def _parse_columns(lines: list[str], form: Layout) -> np.ndarray:
+def _parse_columns(lines: list[str], form: TableLayout) -> np.ndarray:
     """Return the three columns of some lines.
 
     Raises:

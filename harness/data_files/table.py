@@ -21,7 +21,7 @@ _STATISTIC = re.compile("avg|average|mean|num|.*count$")  # such as avg_rating; 
 _HEAD = 20  # the number of lines to search for a header, since a title may precede it
 
 
-class Layout(NamedTuple):
+class TableLayout(NamedTuple):
     """The layout of a table.
 
     Args:
@@ -35,15 +35,15 @@ class Layout(NamedTuple):
     first_line: int
 
 
-def layout(lines: Sequence[str]) -> Layout | None:
+def layout(lines: Sequence[str]) -> TableLayout | None:
     """Return the layout of a table with these first lines; None if they are neither ratings nor a header.
 
     >>> layout(["userId,movieId,rating,timestamp", "1,31,2.5,1260759144"])
-    Layout(separator=',', columns=(0, 1, 2), first_line=2)
+    TableLayout(separator=',', columns=(0, 1, 2), first_line=2)
     >>> layout(["Export of 3 May", "", "Stars;Item;User", "2,5;31;1"])
-    Layout(separator=';', columns=(2, 1, 0), first_line=4)
+    TableLayout(separator=';', columns=(2, 1, 0), first_line=4)
     >>> layout(["1::31::2.5"])
-    Layout(separator='::', columns=(0, 1, 2), first_line=1)
+    TableLayout(separator='::', columns=(0, 1, 2), first_line=1)
     """
     has_skipped_line = False
     for number, line in enumerate(lines[:_HEAD], start=1):
@@ -53,21 +53,21 @@ def layout(lines: Sequence[str]) -> Layout | None:
             fields = [field.strip(" \"'").lower() for field in line.split(separator)]
             if len(fields) >= 3 and all(map(_NUMBER.fullmatch, fields[:3])):
                 # Without a header there can be no title, so skipped lines are valid only as ratings with text ids.
-                return _detect_text_id_layout(lines) if has_skipped_line else Layout(separator, (0, 1, 2), number)
+                return _detect_text_id_layout(lines) if has_skipped_line else TableLayout(separator, (0, 1, 2), number)
             may_be_header = len(fields) >= 3 and not _NUMBER.fullmatch(fields[2])
             if may_be_header and (columns := _find_named_columns(fields)):
-                return Layout(separator, columns, first_line=number + 1)
+                return TableLayout(separator, columns, first_line=number + 1)
         has_skipped_line = True  # this line is a title, or a rating with text ids
     return _detect_text_id_layout(lines)
 
 
-def _detect_text_id_layout(lines: Sequence[str]) -> Layout | None:
+def _detect_text_id_layout(lines: Sequence[str]) -> TableLayout | None:
     """Return the layout of a table without a header whose first two lines have a number in the third column."""
     first_lines = [line for line in lines if line.strip()][:2]
     for separator in SEPARATORS:
         rows = [line.split(separator) for line in first_lines]
         if rows and all(len(cells) >= 3 and _NUMBER.fullmatch(cells[2].strip(" \"'")) for cells in rows):
-            return Layout(separator, columns=(0, 1, 2), first_line=1)
+            return TableLayout(separator, columns=(0, 1, 2), first_line=1)
     return None
 
 

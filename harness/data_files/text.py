@@ -30,7 +30,7 @@ def _decode_windows_1252(error: UnicodeError) -> tuple[str, int]:
 codecs.register_error("windows-1252", _decode_windows_1252)
 
 
-class Block(NamedTuple):
+class LineBlock(NamedTuple):
     """Whole lines of a file.
 
     Args:
@@ -44,7 +44,7 @@ class Block(NamedTuple):
     share: float
 
 
-def blocks(path: Path) -> Iterator[Block]:
+def blocks(path: Path) -> Iterator[LineBlock]:
     """Yield the lines of a file of numbers, about a megabyte at a time.
 
     Raises:
@@ -59,12 +59,12 @@ def blocks(path: Path) -> Iterator[Block]:
             if not end:
                 rest += part
                 continue
-            block = Block((rest + whole + end).encode("ascii", "replace"), line, file.tell() / size)
+            block = LineBlock((rest + whole + end).encode("ascii", "replace"), line, file.tell() / size)
             yield block
             line = line + block.text.count(b"\n")
             rest = after
     if rest:
-        yield Block(f"{rest}\n".encode("ascii", "replace"), line, 1.0)
+        yield LineBlock(f"{rest}\n".encode("ascii", "replace"), line, 1.0)
 
 
 def pieces(path: Path, report: Callable[[float], None] = lambda fraction: None) -> Iterator[str]:

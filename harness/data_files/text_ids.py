@@ -11,7 +11,7 @@ import numpy as np
 
 from harness.data_files.cells import MISSING
 from harness.data_files.known_ratings import Ratings
-from harness.data_files.table import NOTHING, Layout
+from harness.data_files.table import NOTHING, TableLayout
 from harness.data_files.text import opened
 from harness.errors import UserError
 
@@ -20,7 +20,7 @@ _NO_ID = re.compile(r"[-+]?(inf|\d*[.,]\d+|[\d.,]+e\+\d+)", re.IGNORECASE)
 _WHOLE = re.compile(r"\d+\.0+")  # pandas writes ids as 12.0 if some are missing
 
 
-def read_text_ids(path: Path, form: Layout) -> tuple[Ratings, list[list[str]], str]:
+def read_text_ids(path: Path, form: TableLayout) -> tuple[Ratings, list[list[str]], str]:
     """Return the ratings, the user ids and item ids in index order, and examples of ratings written with commas.
 
     Raises:
@@ -60,14 +60,14 @@ def not_a_rating(path: Path, number: int, line: str, instead: str = "") -> UserE
     return UserError(f"{path} line {number}: must be {expected}{instead}, got {line[:60]!r}{hint}")
 
 
-def _read_data_lines(path: Path, form: Layout) -> Iterator[tuple[int, str]]:
+def _read_data_lines(path: Path, form: TableLayout) -> Iterator[tuple[int, str]]:
     with opened(path, errors="backslashreplace") as (_, text):  # ids in any encoding stay distinct
         for number, line in enumerate(text, start=1):
             if number >= form.first_line and line.strip(NOTHING + "\n"):
                 yield number, line.rstrip("\n")
 
 
-def _split_fields(line: str, form: Layout) -> list[str]:
+def _split_fields(line: str, form: TableLayout) -> list[str]:
     """Return the user, the item and the rating of a line."""
     if '"' in line and form.separator != "::":
         cells = next(csv.reader([line], delimiter=form.separator or " ", skipinitialspace=True))

@@ -30,7 +30,7 @@ _LOOKED_AT_BYTES = 2**16  # the bytes inspected at each of three places in a fil
 Part = Sequence[int] | Callable[[], Sequence[int]]  # a sequence of tokens, or a function that computes it
 
 
-class Shard(NamedTuple):
+class TokenShard(NamedTuple):
     """One file of tokens, which begin after `header_bytes`."""
 
     path: Path
@@ -42,7 +42,7 @@ class Shard(NamedTuple):
 class Tokens:
     """The tokens of several files as one sequence."""
 
-    def __init__(self, shards: Sequence[Shard]) -> None:
+    def __init__(self, shards: Sequence[TokenShard]) -> None:
         self.shards = shards
         self._starts = [0, *accumulate(shard.num_tokens for shard in shards)]
 
@@ -62,7 +62,7 @@ class Tokens:
         return np.concatenate(parts, dtype=np.int64)
 
 
-def open_shard(path: Path, bits: int | None = None) -> Shard:
+def open_shard(path: Path, bits: int | None = None) -> TokenShard:
     """Return the layout of a token file.
 
     Args:
@@ -83,12 +83,12 @@ def open_shard(path: Path, bits: int | None = None) -> Shard:
         if size % raw.itemsize:
             fix = "fetch or convert it again, or set problem.token_bits"
             raise UserError(f"{path} has {size:,} bytes, and its tokens have {raw.itemsize} each: {fix}")
-        return Shard(path, raw, header_bytes=0, num_tokens=size // raw.itemsize)
+        return TokenShard(path, raw, header_bytes=0, num_tokens=size // raw.itemsize)
     magic_number, file_version, num_tokens = header
     version, dtype = _FORMATS[magic_number]
     if file_version != version:
         raise UserError(f"{path} has version {file_version} of llm.c's format: convert it to version {version}")
-    shard = Shard(path, np.dtype(dtype), _HEADER_BYTES, num_tokens)
+    shard = TokenShard(path, np.dtype(dtype), _HEADER_BYTES, num_tokens)
     if size != _HEADER_BYTES + shard.num_tokens * shard.dtype.itemsize:
         raise UserError(f"{path} has {size:,} bytes, and its header counts {num_tokens:,} tokens: fetch it again")
     return shard
@@ -113,7 +113,7 @@ def _detect_token_bits(path: Path, size: int) -> int:
     return 32 if halves.reshape(-1, 4)[:, 2:].any() else 64  # the upper four bytes of a 64-bit id are zero
 
 
-def _open_numpy_shard(path: Path) -> Shard:
+def _open_numpy_shard(path: Path) -> TokenShard:
     fix = "save one array of integers, with one row after another"
     try:
         array = np.load(path, mmap_mode="r")
@@ -121,10 +121,10 @@ def _open_numpy_shard(path: Path) -> Shard:
         raise UserError(f"{path} cannot be read ({error}): {fix}") from error
     if array.dtype.kind not in "iu" or not array.flags.c_contiguous:
         raise UserError(f"{path} has {array.dtype} in {'C' if array.flags.c_contiguous else 'Fortran'} order: {fix}")
-    return Shard(path, array.dtype, array.offset, array.size)
+    return TokenShard(path, array.dtype, array.offset, array.size)
 
 
-def cached_shard(key: str, parts: Iterable[Part], most: int | None = None) -> Shard:
+def cached_shard(key: str, parts: Iterable[Part], most: int | None = None) -> TokenShard:
     """Return a token file in the user's cache. It is written from `parts` unless one with this key is there.
 
     A file that an earlier process has left half written is continued, and a damaged one is written again.
@@ -151,4 +151,4 @@ def cached_shard(key: str, parts: Iterable[Part], most: int | None = None) -> Sh
     except OSError as error:
         fix = f"{find_remedy(error)}set XDG_CACHE_HOME to another folder"
         raise UserError(f"tokens cannot be written to {path.parent} ({error.strerror}): {fix}") from error
-    return Shard(path, dtype, header_bytes=0, num_tokens=path.stat().st_size // dtype.itemsize)
+    return TokenShard(path, dtype, header_bytes=0, num_tokens=path.stat().st_size // dtype.itemsize)

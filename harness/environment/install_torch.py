@@ -37,7 +37,7 @@ _CAPABILITY_ATTRIBUTES = (75, 76)  # CU_DEVICE_ATTRIBUTE_COMPUTE_CAPABILITY_MAJO
 
 
 @dataclass(frozen=True)
-class Gpu:
+class FoundGpu:
     """A GPU, with its compute capability as in sm_86."""
 
     name: str
@@ -48,17 +48,17 @@ class Gpu:
 
 
 @dataclass(frozen=True)
-class Driver:
+class NvidiaDriver:
     """An NVIDIA driver, with the newest version of CUDA that it supports and the GPUs that it shows."""
 
     cuda: tuple[int, int]
-    gpus: tuple[Gpu, ...] = ()
+    gpus: tuple[FoundGpu, ...] = ()
 
     def __str__(self) -> str:
         return f"the NVIDIA driver for CUDA {self.cuda[0]}.{self.cuda[1]}"
 
 
-def find_driver(library: str = "libcuda.so.1") -> Driver | None:
+def find_driver(library: str = "libcuda.so.1") -> NvidiaDriver | None:
     """Return the NVIDIA driver, or None without one. It lists no GPUs if `cuInit` fails, as on login nodes."""
     version = ctypes.c_int()  # 12040 stands for CUDA 12.4
     count = ctypes.c_int()
@@ -71,10 +71,10 @@ def find_driver(library: str = "libcuda.so.1") -> Driver | None:
         gpus = [] if has_failed else [_read_gpu(cuda, number) for number in range(count.value)]
     except OSError, AttributeError:
         return None
-    return Driver((version.value // 1000, version.value % 1000 // 10), tuple(filter(None, gpus)))
+    return NvidiaDriver((version.value // 1000, version.value % 1000 // 10), tuple(filter(None, gpus)))
 
 
-def _read_gpu(cuda: ctypes.CDLL, number: int) -> Gpu | None:
+def _read_gpu(cuda: ctypes.CDLL, number: int) -> FoundGpu | None:
     device = ctypes.c_int()
     name = ctypes.create_string_buffer(256)
     parts = (ctypes.c_int(), ctypes.c_int())  # the major and the minor compute capability
@@ -83,10 +83,10 @@ def _read_gpu(cuda: ctypes.CDLL, number: int) -> Gpu | None:
     for part, attribute in zip(parts, _CAPABILITY_ATTRIBUTES, strict=True):
         if cuda.cuDeviceGetAttribute(ctypes.byref(part), attribute, device):
             return None
-    return Gpu(name.value.decode(errors="replace"), 10 * parts[0].value + parts[1].value)
+    return FoundGpu(name.value.decode(errors="replace"), 10 * parts[0].value + parts[1].value)
 
 
-def fitting_build(driver: Driver, machine: str) -> str | None:
+def fitting_build(driver: NvidiaDriver, machine: str) -> str | None:
     """Return the CUDA build that runs on a driver and supports most of its GPUs, or None if none supports any.
 
     Args:
@@ -100,17 +100,17 @@ def fitting_build(driver: Driver, machine: str) -> str | None:
     return best
 
 
-def why_none_fits(driver: Driver, machine: str) -> str:
+def why_none_fits(driver: NvidiaDriver, machine: str) -> str:
     """Return why no CUDA build fits, and what would help."""
-    newest = Driver((max(FIRST_DRIVER), 0), driver.gpus)
+    newest = NvidiaDriver((max(FIRST_DRIVER), 0), driver.gpus)
     if fitting_build(newest, machine) is None:
         gpu_names = _format_gpus(driver.gpus) or "GPUs"
         return f"no CUDA build of torch {RELEASE} supports {gpu_names} on {machine}: build torch from source for it"
-    major = min(cuda for cuda in FIRST_DRIVER if fitting_build(Driver((cuda, 0), driver.gpus), machine))
+    major = min(cuda for cuda in FIRST_DRIVER if fitting_build(NvidiaDriver((cuda, 0), driver.gpus), machine))
     return f"no CUDA build of torch {RELEASE} fits {driver}: update the driver to {FIRST_DRIVER[major]} or newer"
 
 
-def choose(driver: Driver | None, machine: str) -> tuple[str, str]:
+def choose(driver: NvidiaDriver | None, machine: str) -> tuple[str, str]:
     """Return the build for a machine, and the reason for it."""
     if driver is None:
         return "cpu", "there is no NVIDIA driver; for the GPUs of other nodes, delete .venv and run make TORCH=cuda"
@@ -131,14 +131,14 @@ def _parse_cuda_major(build: str) -> int:
     return int(build.removeprefix("cu")) // 10  # cu126 is CUDA 12.6
 
 
-def _supports(build: str, machine: str, gpu: Gpu) -> bool:
+def _supports(build: str, machine: str, gpu: FoundGpu) -> bool:
     """Return whether a build has kernels that a GPU can run. One of capability 86 runs those for 80 to 86."""
     kernels = KERNELS[build][machine]
     capability = gpu.capability
     return capability not in INTEGRATED and any(capability // 10 * 10 <= kernel <= capability for kernel in kernels)
 
 
-def _format_gpus(gpus: Sequence[Gpu]) -> str:
+def _format_gpus(gpus: Sequence[FoundGpu]) -> str:
     return " and ".join(dict.fromkeys(map(str, gpus)))
 
 

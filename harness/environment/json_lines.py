@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 
-class Lines(NamedTuple):
+class WholeLines(NamedTuple):
     """The whole lines of a file.
 
     Attributes:
@@ -55,16 +55,16 @@ def write_line(descriptor: int, text: str) -> None:
         raise
 
 
-def read_lines(path: Path, parse: Callable[[bytes], Any] = json.loads, start_bytes: int = 0) -> Lines:
+def read_lines(path: Path, parse: Callable[[bytes], Any] = json.loads, start_bytes: int = 0) -> WholeLines:
     """Parse a file from an offset on, as `parse_lines` does. A file that does not exist has no lines."""
     if not path.exists():
-        return Lines(entries=[], damaged=[], length_bytes=0)
+        return WholeLines(entries=[], damaged=[], length_bytes=0)
     with path.open("rb") as file:
         file.seek(start_bytes)
         return parse_lines(file.read(), parse)
 
 
-def parse_lines(content: bytes, parse: Callable[[bytes], Any] = json.loads) -> Lines:
+def parse_lines(content: bytes, parse: Callable[[bytes], Any] = json.loads) -> WholeLines:
     """Parse each whole line. A line is damaged if `parse` raises a ValueError, a TypeError or a KeyError."""
     *whole, torn = content.split(b"\n")
     entries = []
@@ -75,7 +75,7 @@ def parse_lines(content: bytes, parse: Callable[[bytes], Any] = json.loads) -> L
         except ValueError, TypeError, KeyError:
             if line.strip():
                 damaged.append(number)
-    return Lines(entries, damaged, length_bytes=len(content) - len(torn))
+    return WholeLines(entries, damaged, length_bytes=len(content) - len(torn))
 
 
 @contextmanager

@@ -14,7 +14,7 @@ NO_PREDICTION = "none: with one worker the twin is a measurement of its own step
 
 
 @dataclass(frozen=True)
-class Case:
+class TwinCase:
     """A real run and its simulated twin.
 
     Args:
@@ -35,7 +35,7 @@ def path() -> Path:
     return stored_calibration.path().with_suffix(".errors.json")
 
 
-def keep(cases: Sequence[Case]) -> None:
+def keep(cases: Sequence[TwinCase]) -> None:
     """Write the cases, replacing the earlier ones."""
     path().write_text(json.dumps([asdict(case) for case in cases], indent=1) + "\n")
 
@@ -49,11 +49,11 @@ def sentence(hardware: str, algorithm: str, problem: str, num_workers: int) -> s
     if hardware != TWIN:
         return ""
     try:
-        cases = [Case(**case) for case in json.loads(path().read_text())]
+        cases = [TwinCase(**case) for case in json.loads(path().read_text())]
     except OSError, ValueError:  # the file is missing or damaged
         return ""
 
-    def distance(case: Case) -> tuple:  # the algorithm matters most, then the problem, then the number of workers
+    def distance(case: TwinCase) -> tuple:  # the algorithm matters most, then the problem, then the number of workers
         return case.algorithm != algorithm, case.problem != problem, abs(math.log(case.num_workers / num_workers))
 
     nearest = min(cases, key=distance, default=None)
@@ -88,5 +88,5 @@ def signed(error: float) -> str:
     return f"{percent:+.{decimals}f}%"
 
 
-def _describe_case(case: Case) -> str:
+def _describe_case(case: TwinCase) -> str:
     return f"{case.problem}, {case.num_workers} worker{'s' if case.num_workers > 1 else ''}"

@@ -25,7 +25,7 @@ BASELINES = "baselines"  # the folder, next to the index, of the runs that the h
 
 
 @dataclass(frozen=True)
-class Entry:
+class IndexEntry:
     """One line of the index.
 
     Args:
@@ -84,7 +84,7 @@ class RunIndex:
                 return self._record(entry)
         return None
 
-    def entries(self) -> list[Entry]:
+    def entries(self) -> list[IndexEntry]:
         """Return all runs, oldest first. Damaged lines are skipped, with one warning."""
         lines = read_lines(self.path, _parse_entry)
         if lines.damaged and not self._said_damaged:
@@ -92,13 +92,13 @@ class RunIndex:
             logger.warning("%s: %d damaged line(s) left out", self.path, len(lines.damaged))
         return lines.entries
 
-    def _make_entry(self, key: str, record: Record) -> Entry:
+    def _make_entry(self, key: str, record: Record) -> IndexEntry:
         manifest = record.manifest()
         summary = record.summary()
         directory = os.path.relpath(record.directory, self.root)
-        return Entry(manifest["id"], key, directory, summary["run/status"], manifest["name"], manifest["created"])
+        return IndexEntry(manifest["id"], key, directory, summary["run/status"], manifest["name"], manifest["created"])
 
-    def _record(self, entry: Entry) -> Record:
+    def _record(self, entry: IndexEntry) -> Record:
         return Record(self.root / entry.directory)
 
 
@@ -123,5 +123,5 @@ def code_digest(paths: Iterable[Path]) -> str:
 
 
 @lru_cache(2**16)  # each job of a sweep reads the whole index several times
-def _parse_entry(line: bytes) -> Entry:
-    return Entry(**json.loads(line))
+def _parse_entry(line: bytes) -> IndexEntry:
+    return IndexEntry(**json.loads(line))

@@ -24,7 +24,7 @@ AUTO = "auto"  # the value of `resume=` that continues the command's run, or sta
 
 
 @dataclass(frozen=True)
-class Job:
+class LauncherJob:
     """A job of a launcher, such as Slurm or torchrun, that may restart and repeat its command.
 
     Args:
@@ -38,7 +38,7 @@ class Job:
     is_script: bool = False
 
 
-def jobs_of(environment: Mapping[str, str]) -> list[Job]:
+def jobs_of(environment: Mapping[str, str]) -> list[LauncherJob]:
     """Return the jobs that a process belongs to, the innermost first."""
     jobs = []
     under_torchrun = "TORCHELASTIC_RESTART_COUNT" in environment
@@ -48,14 +48,18 @@ def jobs_of(environment: Mapping[str, str]) -> list[Job]:
         log_folder, has_log_folder, _ = environment.get("TORCHELASTIC_ERROR_FILE", "").rpartition("/attempt_")
         name = f"torchrun {environment.get('TORCHELASTIC_RUN_ID')}"
         count = environment["TORCHELASTIC_RESTART_COUNT"]
-        jobs.append(Job(f"{name} {platform.node()} {log_folder}") if has_log_folder else Job(name, restarts=int(count)))
+        jobs.append(
+            LauncherJob(f"{name} {platform.node()} {log_folder}")
+            if has_log_folder
+            else LauncherJob(name, restarts=int(count))
+        )
     if task := environment.get("SKYPILOT_TASK_ID"):
-        jobs.append(Job(f"SkyPilot {task}"))
+        jobs.append(LauncherJob(f"SkyPilot {task}"))
     elif number := environment.get("SLURM_JOB_ID"):
         # Each Slurm task may be a run of its own, but the tasks that start torchrun form one run.
         task = "0" if under_torchrun else environment.get("SLURM_PROCID", "0")
         name = f"Slurm {environment.get('SLURM_CLUSTER_NAME')} {number} {task}"
-        jobs.append(Job(name, int(environment.get("SLURM_RESTART_COUNT") or 0), is_script=True))
+        jobs.append(LauncherJob(name, int(environment.get("SLURM_RESTART_COUNT") or 0), is_script=True))
     return jobs
 
 
@@ -65,7 +69,7 @@ class Command:
 
     runs_dir: Path
     identity: Any  # everything that distinguishes this command from others, in plain types
-    jobs: Sequence[Job]
+    jobs: Sequence[LauncherJob]
 
     @property
     def is_repeated(self) -> bool:
@@ -100,12 +104,12 @@ class Command:
             except OSError as error:
                 raise UserError(unwritable(path, error)) from error
 
-    def _read_folders(self, job: Job) -> dict[str, int]:
+    def _read_folders(self, job: LauncherJob) -> dict[str, int]:
         """Return the command's folders, oldest first, each with the job's restart count at its last use."""
         try:
             return {name: int(count) for name, count in json.loads(self._path(job).read_text("utf-8")).items()}
         except OSError, AttributeError, TypeError, ValueError:
             return {}
 
-    def _path(self, job: Job) -> Path:
+    def _path(self, job: LauncherJob) -> Path:
         return self.runs_dir / "jobs" / f"{digest([job.name, self.identity])}.json"

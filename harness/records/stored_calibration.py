@@ -38,7 +38,7 @@ FORMAT = 6  # the file format; increase it when a constant is added, or when wor
 SHARED: Final = "shared_memory"  # the transport whose network and protocol have a group of their own in the file
 REFERENCE = "${calibrated:"  # the prefix with which settings refer to the constants
 ASSUMED = "assumed until a command needs it"  # the comment of a placeholder
-LAYOUT = ("memory.sockets", "memory.cores_per_socket", "machine.cores")  # the keys of the fields of `Layout`
+LAYOUT = ("memory.sockets", "memory.cores_per_socket", "machine.cores")  # the keys of the fields of `MachineSizes`
 
 
 def path() -> Path:

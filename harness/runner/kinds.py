@@ -1,6 +1,6 @@
 """Decides which kind a run is of: an ordinary one, a prediction, or one that is timed as a larger model.
 
-A prediction is a simulation with fake tensors. The steps of a run ask its `Kind` for the parts in which kinds differ.
+A prediction is a simulation with fake tensors. A run's steps ask its `RunKind` for the parts in which kinds differ.
 `prediction/` has the parts of the last two kinds, and builds them from the ordinary ones.
 """
 
@@ -22,7 +22,7 @@ from harness.runner.program.evaluation_place import EvaluationPlan, plan_evaluat
 from harness.runner.setup import Setup
 
 
-class Kind(NamedTuple):
+class RunKind(NamedTuple):
     """The parts in which the kinds of runs differ, in the order of their use.
 
     Args:
@@ -40,7 +40,7 @@ class Kind(NamedTuple):
     complete_summary: Callable[[Setup, Execution, Summary], Summary]
 
 
-def choose_kind(problem: Problem, large_problem: Problem | None = None) -> Kind:
+def choose_kind(problem: Problem, large_problem: Problem | None = None) -> RunKind:
     """Return the kind of a run, given its problem and the one that `timed_as` names."""
     if problem.is_fake:
         return PREDICTION
@@ -54,7 +54,7 @@ def _check_large_kind(setup: Setup) -> list[str]:
     return []
 
 
-ORDINARY = Kind(
+ORDINARY = RunKind(
     copy_weights=copy_weights,
     rules=RULES,
     checks=CHECKS,
@@ -62,7 +62,7 @@ ORDINARY = Kind(
     complete_summary=lambda setup, execution, summary: summary,
 )
 
-PREDICTION = Kind(
+PREDICTION = RunKind(
     copy_weights=lambda path, problem, runs_dir: None,  # the checks refuse `weights.load`
     rules=defaults.RULES,
     checks=checks.CHECKS,

@@ -44,7 +44,7 @@ from harness.terminal.console import Terminal
 from harness.terminal.summary import show
 
 
-class Recording:
+class RunRecording:
     """The files and the tracker of one run, from its start on. Either may be absent.
 
     Args:
@@ -146,7 +146,7 @@ class Recording:
 @contextmanager
 def open_recording(
     setup: Setup, info: RunInfo, notes: list[str], resumes: bool, screen: Console | None = None
-) -> Iterator[Recording]:
+) -> Iterator[RunRecording]:
     """Begin the record of a command's run, with the tracker that its settings name. Errors reach the tracker too.
 
     Args:
@@ -158,7 +158,7 @@ def open_recording(
     if record and resumes:
         info = replace(info, working_git=record.manifest().get("working_git", {}))
     with _show_warnings(screen), setup.tracking.open(info) as tracker, reporting_errors(tracker, record, info.id):
-        yield Recording(setup, info, notes, directory, resumes, tracker)
+        yield RunRecording(setup, info, notes, directory, resumes, tracker)
 
 
 @contextmanager

@@ -22,7 +22,7 @@ from harness.runner.evaluate import evaluate_run, make_failed_outcome
 from harness.runner.evaluation.curves import Curves
 from harness.runner.execute import execute_run
 from harness.runner.rates.settling import renew_notes, settle_rates_
-from harness.runner.record import Recording, open_recording
+from harness.runner.record import RunRecording, open_recording
 from harness.runner.resume.run_folder import open_run_folder
 from harness.runner.resume.unfinished import record_stray_interrupt
 from harness.runner.setup import Setup
@@ -71,7 +71,9 @@ def run_config(
             return recording.show_summary(outcome, console)
 
 
-def _train_and_record(setup: Setup, info: RunInfo, progress: Progress, recording: Recording, train: Train) -> Outcome:
+def _train_and_record(
+    setup: Setup, info: RunInfo, progress: Progress, recording: RunRecording, train: Train
+) -> Outcome:
     references = None
     try:
         baselines = find_baselines(setup, progress, recording.curves.folder)  # 3. baselines: find or train, time, store
@@ -102,5 +104,5 @@ def execute_and_record(
     setup: Setup, info: RunInfo, notices: list[str], directory: Path, progress: Progress, resumes: bool = False
 ) -> Outcome:
     """Do steps 3 to 6 for a checked setup, without a tracker or a printed summary. A failure is in the outcome."""
-    recording = Recording(setup, info, notices, directory, resumes)
+    recording = RunRecording(setup, info, notices, directory, resumes)
     return _train_and_record(setup, info, progress, recording, train_and_evaluate)

@@ -17,11 +17,11 @@ from harness.errors import UserError
 from harness.state.deferred.model import replace_, swap_
 
 Read = Callable[[], torch.Tensor]
-_SAME = torch.ops.aten.detach.default, torch.ops.aten.alias.default  # their result shares its argument's `Source`
+_SAME = torch.ops.aten.detach.default, torch.ops.aten.alias.default  # their result shares its argument's `ValueSource`
 
 
 @dataclass(eq=False)
-class Source:
+class ValueSource:
     """The source of the values of a lazy tensor and of its aliases.
 
     Args:
@@ -33,16 +33,16 @@ class Source:
 
     read: Read
     postpones: bool
-    base: Source | None = None
+    base: ValueSource | None = None
 
 
 class LazyTensor(torch.Tensor):
     """A tensor with the shape and dtype of another, which takes no memory."""
 
-    source: Source
+    source: ValueSource
 
     @staticmethod
-    def __new__(cls, like: torch.Tensor, device: torch.device, source: Source) -> LazyTensor:
+    def __new__(cls, like: torch.Tensor, device: torch.device, source: ValueSource) -> LazyTensor:
         """Make a tensor that claims to be on a device."""
         lazy = torch.Tensor._make_wrapper_subclass(cls, like.shape, like.stride(), dtype=like.dtype, device=device)
         lazy.source = source
@@ -108,7 +108,7 @@ def make_lazy_(model: nn.Module, device: torch.device, read: Callable[[str], tor
     """
     for name, parameter in model.named_parameters():
         if parameter.layout == torch.strided:
-            lazy = LazyTensor(parameter, device, Source(partial(read, name), postpones))
+            lazy = LazyTensor(parameter, device, ValueSource(partial(read, name), postpones))
             parameter.__class__ = LazyTensor  # type: ignore[assignment]
             vars(parameter).update(source=lazy.source, _is_param=True)
             swap_(parameter, lazy.requires_grad_(parameter.requires_grad))
@@ -201,7 +201,7 @@ def _postpone_operator(func: Any, args: tuple, kwargs: dict, compute: Callable[[
 
     def make_lazy(meta_result: torch.Tensor) -> LazyTensor:
         number = next(numbers)
-        return LazyTensor(meta_result, device, Source(lambda: tree_leaves(compute())[number], True, base))
+        return LazyTensor(meta_result, device, ValueSource(lambda: tree_leaves(compute())[number], True, base))
 
     are_tensors = all(map(torch.is_tensor, tree_leaves(results)))
     return tree_map_only(torch.Tensor, make_lazy, results) if are_tensors else compute()

@@ -26,7 +26,7 @@ EFFICIENCY = "statistical_efficiency"
 RESULTS = (TIME, SPEEDUP, EFFICIENCY, "loss")
 
 
-class Kind(NamedTuple):
+class CaveatKind(NamedTuple):
     """The properties that all caveats of one kind share.
 
     Args:
@@ -45,17 +45,17 @@ class Kind(NamedTuple):
 
 
 WARNING_KINDS = {  # these are found while a run is evaluated; the further `KINDS` are derived on each reading
-    "miscounted": Kind((TIME, SPEEDUP, EFFICIENCY), mark="?", is_invalid=True),
-    NO_EXCHANGE: Kind(RESULTS, is_invalid=True),
-    "unsteady": Kind(RESULTS),
-    "met_at_start": Kind((TIME, SPEEDUP, EFFICIENCY)),
-    "samples": Kind(RESULTS),
-    "state": Kind(RESULTS),
-    "evaluation": Kind(RESULTS),
-    "uncompiled": Kind((TIME, SPEEDUP)),
-    "unfair": Kind((SPEEDUP, EFFICIENCY)),
-    "unlogged": Kind(()),
-    "other": Kind(RESULTS),
+    "miscounted": CaveatKind((TIME, SPEEDUP, EFFICIENCY), mark="?", is_invalid=True),
+    NO_EXCHANGE: CaveatKind(RESULTS, is_invalid=True),
+    "unsteady": CaveatKind(RESULTS),
+    "met_at_start": CaveatKind((TIME, SPEEDUP, EFFICIENCY)),
+    "samples": CaveatKind(RESULTS),
+    "state": CaveatKind(RESULTS),
+    "evaluation": CaveatKind(RESULTS),
+    "uncompiled": CaveatKind((TIME, SPEEDUP)),
+    "unfair": CaveatKind((SPEEDUP, EFFICIENCY)),
+    "unlogged": CaveatKind(()),
+    "other": CaveatKind(RESULTS),
 }
 _SHARED = "Other programs shared the cores of"
 _NOISY = "The target lies in the noise of training, so the time to it is largely luck."
@@ -63,19 +63,25 @@ _BRIEF = "The baseline ran only briefly, which gives a throughput but no speedup
 _UNSOUND = "The simulation rests on a measurement that is missing, disturbed or in doubt."
 _SKIP_AUTOGRAD = "a GradientAlgorithm skips it with FlatModel(self, problem, module, guard=False).backward(batch)"
 KINDS = WARNING_KINDS | {
-    "short_baseline": Kind((SPEEDUP, EFFICIENCY), "baseline", footnote=_BRIEF),
-    "no_baseline": Kind((SPEEDUP, EFFICIENCY), "baseline", footnote="The run has no baseline, and so no speedup."),
-    "old_baseline": Kind((SPEEDUP,), "age"),
-    "speed_change": Kind((TIME, SPEEDUP), "timings"),
-    "machines": Kind((SPEEDUP, EFFICIENCY), "machines"),
-    "autograd": Kind((TIME, SPEEDUP), "autograd"),
-    "disturbed": Kind((TIME, SPEEDUP), "disturbed", "!", f"{_SHARED} a run, so the time is too long."),
-    "disturbed_baseline": Kind((SPEEDUP,), "disturbed", "!", f"{_SHARED} the baseline, so the speedup is too large."),
-    "doubt": Kind((SPEEDUP,), "doubt", "?"),
-    "noisy_target": Kind((TIME, SPEEDUP, EFFICIENCY), "noise", footnote=_NOISY),
-    "measurement": Kind((TIME, SPEEDUP), footnote=_UNSOUND),
-    "unpriced": Kind((TIME, SPEEDUP), "unpriced"),
-    "slow_data": Kind((TIME, SPEEDUP), "data", footnote="The workers waited for data, which is part of the time."),
+    "short_baseline": CaveatKind((SPEEDUP, EFFICIENCY), "baseline", footnote=_BRIEF),
+    "no_baseline": CaveatKind(
+        (SPEEDUP, EFFICIENCY), "baseline", footnote="The run has no baseline, and so no speedup."
+    ),
+    "old_baseline": CaveatKind((SPEEDUP,), "age"),
+    "speed_change": CaveatKind((TIME, SPEEDUP), "timings"),
+    "machines": CaveatKind((SPEEDUP, EFFICIENCY), "machines"),
+    "autograd": CaveatKind((TIME, SPEEDUP), "autograd"),
+    "disturbed": CaveatKind((TIME, SPEEDUP), "disturbed", "!", f"{_SHARED} a run, so the time is too long."),
+    "disturbed_baseline": CaveatKind(
+        (SPEEDUP,), "disturbed", "!", f"{_SHARED} the baseline, so the speedup is too large."
+    ),
+    "doubt": CaveatKind((SPEEDUP,), "doubt", "?"),
+    "noisy_target": CaveatKind((TIME, SPEEDUP, EFFICIENCY), "noise", footnote=_NOISY),
+    "measurement": CaveatKind((TIME, SPEEDUP), footnote=_UNSOUND),
+    "unpriced": CaveatKind((TIME, SPEEDUP), "unpriced"),
+    "slow_data": CaveatKind(
+        (TIME, SPEEDUP), "data", footnote="The workers waited for data, which is part of the time."
+    ),
 }
 
 
@@ -92,7 +98,7 @@ class Caveat(NamedTuple):
     fix: str = ""
 
     @property
-    def traits(self) -> Kind:
+    def traits(self) -> CaveatKind:
         """The numbers that the caveat affects, and how it is shown."""
         return KINDS[self.kind]
 

@@ -107,7 +107,7 @@ def test_the_simulated_nvidia_smi_is_written_again(tmp_path, monkeypatch):
 def test_damaged_errors_of_the_twin_count_as_not_measured(damage, tmp_path):
     with stored_calibration.at(tmp_path / "calibration.yaml"):
         unknown = accuracy.sentence("sim_here", "ddp", "cnn", 2)
-        accuracy.keep([accuracy.Case("ddp", "cnn", 2, 0.1)])
+        accuracy.keep([accuracy.TwinCase("ddp", "cnn", 2, 0.1)])
         assert accuracy.sentence("sim_here", "ddp", "cnn", 2) != unknown
         damage(accuracy.path())
         assert accuracy.sentence("sim_here", "ddp", "cnn", 2) == unknown

@@ -11,11 +11,11 @@ import pytest
 import torch
 
 from harness.environment import install_torch
-from harness.environment.install_torch import KERNELS, RELEASE, Driver, Gpu, choose, find_driver
+from harness.environment.install_torch import KERNELS, RELEASE, FoundGpu, NvidiaDriver, choose, find_driver
 
 PINS = (Path(__file__).parents[2] / "constraints.txt").read_text().split()
-K80, V100, T4, L4 = Gpu("K80", 37), Gpu("V100", 70), Gpu("T4", 75), Gpu("L4", 89)
-H100, B200, GB10, ORIN = Gpu("H100", 90), Gpu("B200", 100), Gpu("GB10", 121), Gpu("Orin", 87)
+K80, V100, T4, L4 = FoundGpu("K80", 37), FoundGpu("V100", 70), FoundGpu("T4", 75), FoundGpu("L4", 89)
+H100, B200, GB10, ORIN = FoundGpu("H100", 90), FoundGpu("B200", 100), FoundGpu("GB10", 121), FoundGpu("Orin", 87)
 X86, ARM = "x86_64", "aarch64"
 
 
@@ -33,7 +33,7 @@ X86, ARM = "x86_64", "aarch64"
         ((13, 0), [], X86, "cu132", "no GPU here; the build supports compute capabilities 7.5 to 12.x"),
         ((12, 8), [], X86, "cu126", "no GPU here; the build supports compute capabilities 5.0 to 9.x"),
         ((11, 4), [V100], X86, "cpu", "update the driver to 525 or newer"),
-        ((12, 9), [Gpu("Thor", 110)], ARM, "cpu", "update the driver to 580 or newer"),
+        ((12, 9), [FoundGpu("Thor", 110)], ARM, "cpu", "update the driver to 580 or newer"),
         ((11, 4), [K80], X86, "cpu", "supports K80 (compute capability 3.7) on x86_64: build torch from source"),
         ((12, 6), [ORIN], ARM, "cpu", "supports Orin"),
         ((13, 0), [T4], ARM, "cpu", "supports T4"),
@@ -41,7 +41,7 @@ X86, ARM = "x86_64", "aarch64"
     ],
 )
 def test_the_build_fits_the_driver_and_the_gpus(cuda, gpus, machine, build, reason):
-    chosen, said = choose(Driver(cuda, tuple(gpus)), machine)
+    chosen, said = choose(NvidiaDriver(cuda, tuple(gpus)), machine)
     assert chosen == build and reason in said, said
 
 
@@ -76,7 +76,7 @@ int cuDeviceGetAttribute(int *value, int attribute, int device) {
 @pytest.mark.skipif(not shutil.which("cc"), reason="needs a C compiler")
 @pytest.mark.parametrize(
     ("version_status", "init_status", "found"),
-    [(0, 0, Driver((12, 4), (V100, L4))), (0, 100, Driver((12, 4))), (34, 34, None)],
+    [(0, 0, NvidiaDriver((12, 4), (V100, L4))), (0, 100, NvidiaDriver((12, 4))), (34, 34, None)],
     ids=["GPUs", "CUDA_ERROR_NO_DEVICE", "CUDA_ERROR_STUB_LIBRARY"],
 )
 def test_the_nvidia_driver_is_found_through_libcuda(tmp_path, version_status, init_status, found):
@@ -121,7 +121,7 @@ def install(tmp_path, monkeypatch):
             add_wheel(tmp_path / folder, f"0.1+{name}")
 
         def driver():
-            return gpu and Driver((13, 0), () if "CUDA_VISIBLE_DEVICES" in os.environ else (gpu,))
+            return gpu and NvidiaDriver((13, 0), () if "CUDA_VISIBLE_DEVICES" in os.environ else (gpu,))
 
         monkeypatch.setattr(install_torch, "find_driver", driver)
         install_torch.main([str(pins), "--build", build, "--index", (tmp_path / index).as_uri()])

@@ -9,7 +9,7 @@ from composed import setup
 from predicting import LLAMA
 
 from harness.commands.plan.answer import Answer
-from harness.commands.plan.layouts import Layout
+from harness.commands.plan.layouts import Candidate
 from harness.commands.plan.preference import Standing, preferred
 from harness.commands.plan.question import asked
 from harness.commands.plan.search import Found
@@ -71,7 +71,7 @@ def test_a_step_with_its_settings_gives_runs_and_plans_the_same_factor():
     assert predict_run(*SHARDED.split(), *given)["predicted/step_s"] == pytest.approx(step_s, rel=TOLERANCE)
     question = asked((*LLAMA, "hardware.num_workers=2", *given), 2, None, None)
     assert question.setup.scaling == setup(*SHARDED.split(), *given).scaling
-    answer = Answer(question, Found(1, [predict(question, Layout(2, 1, 1, 1, 1, "none", False))]), 1)
+    answer = Answer(question, Found(1, [predict(question, Candidate(2, 1, 1, 1, 1, "none", False))]), 1)
     assert answer.remarks()[0].startswith("Scaled by a step of")
     assert SHARDED in answer.entries()[0]["scaled_by"]
 
@@ -151,8 +151,8 @@ def test_a_large_plan_prefers_the_tie_that_a_slower_network_hurts_least_and_says
     assert question.doubts_network and not question.with_gpus(64).doubts_network
     metrics = {f"predicted/memory/{kind}_bytes": 1 for kind in (*KINDS, "free")}
     metrics |= {f"predicted/{name}_frac": 0.0 for name in ("exposed_comm", "bubble", "host")}
-    fast = Prediction(Layout(128, 1, 1, 1, 1, "none", False), metrics | {"predicted/step_s": 1.0}, network_s=0.8)
-    safe = Prediction(Layout(64, 2, 1, 2, 1, "none", False), metrics | {"predicted/step_s": 1.02}, network_s=0.4)
+    fast = Prediction(Candidate(128, 1, 1, 1, 1, "none", False), metrics | {"predicted/step_s": 1.0}, network_s=0.8)
+    safe = Prediction(Candidate(64, 2, 1, 2, 1, "none", False), metrics | {"predicted/step_s": 1.02}, network_s=0.4)
     answer = Answer(question, Found(2, [fast, safe]), 2)
     assert answer.found.fitting == [safe, fast]
     assert "depends on the network: layout 2 is best as it is modelled, and layout 1 if" in " ".join(answer.remarks())

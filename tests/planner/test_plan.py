@@ -13,7 +13,7 @@ from rich.console import Console
 from harness.commands.plan import search, workers
 from harness.commands.plan.answer import Answer
 from harness.commands.plan.estimates import Estimates
-from harness.commands.plan.layouts import Layout, layouts
+from harness.commands.plan.layouts import Candidate, layouts
 from harness.commands.plan.model import Model, on_one_gpu, probe
 from harness.commands.plan.page import figure_of
 from harness.commands.plan.preference import Standing, preferred
@@ -61,9 +61,9 @@ def test_layouts_divide_the_gpus_and_the_batch_and_keep_what_the_user_has_set():
     assert {each.sharding for each in free if each.data > 1} == {"none", "optimizer", "full"}
     pins = "algorithm.mesh.pipeline=2", "algorithm.checkpointing=true", "algorithm.shard_data=true"
     assert [*layouts(asked((*FOUR, *pins, "algorithm.mesh.context=1"), 6, 3, None))] == [
-        Layout(2, 1, 2, 3, 1, "full", True),
-        Layout(1, 2, 2, 3, 2, "none", True),
-        Layout(1, 2, 2, 3, 2, "none", True, stages=2),
+        Candidate(2, 1, 2, 3, 1, "full", True),
+        Candidate(1, 2, 2, 3, 2, "none", True),
+        Candidate(1, 2, 2, 3, 2, "none", True, stages=2),
     ]
 
 
@@ -103,7 +103,8 @@ def test_among_ties_the_layout_with_room_to_spare_comes_first(standings, order):
 
 @pytest.mark.slow
 def test_a_printed_command_predicts_the_printed_figures():
-    question, layout = asked((*FOUR, "problem.samples=1"), 4, None, None), Layout(2, 1, 2, 1, 2, "full", True, stages=2)
+    question = asked((*FOUR, "problem.samples=1"), 4, None, None)
+    layout = Candidate(2, 1, 2, 1, 2, "full", True, stages=2)
     found, run = predict(question, layout), run_of(layout.command(question))
     assert (found.step_s, found["steps"]) == (pytest.approx(run["predicted/step_s"], rel=1e-9), 1)
     # A problem keeps the first sample that it reads, if a run is the first to do so.
@@ -113,7 +114,7 @@ def test_a_printed_command_predicts_the_printed_figures():
 def test_memory_by_kind_is_that_of_the_distributed_optimizer():
     question = asked((*FOUR, "problem.layers=1"), 4, None, None)
     kinds, count = (
-        predict(question, Layout(4, 1, 1, 1, 1, "optimizer", False)).memory_by_kind,
+        predict(question, Candidate(4, 1, 1, 1, 1, "optimizer", False)).memory_by_kind,
         question.setup.problem.num_parameters,
     )
     expected = {"weights": 2 * count, "gradients": 4 * count, "optimizer": 12 / 4 * count}
@@ -143,7 +144,7 @@ def test_on_a_slow_network_interleaving_is_estimated_to_be_slower(planned, monke
     pins = "hardware.num_workers=2", "algorithm.mesh.pipeline=2", "algorithm.checkpointing=false"
     slow = "hardware.network.inside_bandwidth_bytes_per_s=1e8"
     question = planned(*LLAMA, *sizes, *pins, slow, top=1).question
-    both = [Layout(1, 1, 2, 1, 4, "none", False, stages) for stages in (1, 2)]
+    both = [Candidate(1, 1, 2, 1, 4, "none", False, stages) for stages in (1, 2)]
     estimated_s = [Estimates(made[0]).step_s(question, each) for each in both]
     simulated_s = [predict(question, each).step_s for each in both]
     assert estimated_s[1] > 2 * estimated_s[0] and simulated_s[1] > 2 * simulated_s[0]  # three times the messages
@@ -158,10 +159,10 @@ def estimates_of(question, *kinds):
 @pytest.mark.parametrize(
     "layout",
     [
-        Layout(2, 1, 2, 2, 2, "optimizer", False),
-        Layout(1, 2, 2, 1, 4, "none", True, stages=2),
-        Layout(4, 1, 1, 1, 1, "full", "selective"),
-        Layout(1, 2, 1, 1, 4, "optimizer", False, context=2),
+        Candidate(2, 1, 2, 2, 2, "optimizer", False),
+        Candidate(1, 2, 2, 1, 4, "none", True, stages=2),
+        Candidate(4, 1, 1, 1, 1, "full", "selective"),
+        Candidate(1, 2, 1, 1, 4, "optimizer", False, context=2),
     ],
     ids=repr,
 )
@@ -235,7 +236,7 @@ def decoder(folder, kind, **more):
 def test_a_decoder_is_predicted_from_its_configuration_alone(tmp_path, kind):
     pytest.importorskip("peft")
     lora = ["problem.lora_rank=4"] * (kind in ("qwen3", "gpt2"))
-    found = predict(asked((*decoder(tmp_path, kind), *lora), 2, None, None), Layout(1, 2, 2, 1, 2, "none", False))
+    found = predict(asked((*decoder(tmp_path, kind), *lora), 2, None, None), Candidate(1, 2, 2, 1, 2, "none", False))
     assert found["mfu"] > 0 and found.metrics["sim/replayed_blocks"] > 0
     assert (found.memory_by_kind["optimizer"] < found.memory_by_kind["weights"]) == bool(lora)
 
@@ -245,7 +246,7 @@ def test_what_a_decoder_has_that_cannot_be_predicted_is_named(tmp_path, planned)
     with pytest.raises(UserError, match="recurrent layers"):
         planned(*decoder(tmp_path, "mamba"))
     scaled = asked(decoder(tmp_path, "granite"), 4, None, None)  # a chain would leave out the factor of its embeddings
-    assert "does more than call one layer" in predict(scaled, Layout(2, 1, 2, 1, 2, "optimizer", False))
+    assert "does more than call one layer" in predict(scaled, Candidate(2, 1, 2, 1, 2, "optimizer", False))
 
 
 @pytest.mark.slow

@@ -20,7 +20,7 @@ from torch.distributed import distributed_c10d
 
 from hardware.real.workers.fork_server import start_fork_server
 from hardware.real.world.follower import follow
-from hardware.real.world.job import COMPONENTS, Job
+from hardware.real.world.job import COMPONENTS, WorldJob
 from hardware.real.world.leader import dismiss
 from hardware.real.world.world import find_world
 from hardware.real.world.world_store import store_of
@@ -50,7 +50,7 @@ def world(size):
     environment, context = by_hand(size, free_port()), start_fork_server([])
     own, before = find_world(environment), dict(os.environ)
     worlds = [replace(own, rank=rank, hosts_store=False) for rank in range(1, size)]
-    file, job_of = tempfile.NamedTemporaryFile(), Job.of  # noqa: SIM115 - closed below
+    file, job_of = tempfile.NamedTemporaryFile(), WorldJob.of  # noqa: SIM115 - closed below
     others = [context.Process(target=_be, args=(each, file.name)) for each in worlds]
 
     def written(crew, program, clocks):
@@ -63,7 +63,7 @@ def world(size):
     for process in others:
         process.start()
     try:
-        with patch.object(Job, "of", written):
+        with patch.object(WorldJob, "of", written):
             yield
     finally:
         dismiss(own, 0)

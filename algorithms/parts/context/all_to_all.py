@@ -15,13 +15,13 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
-from algorithms.parts.context.attention import Call
+from algorithms.parts.context.attention import AttentionCall
 
 _HEADS = 1  # dimensions of (batch, heads, positions, head size)
 _POSITIONS = 2
 
 
-def all_to_all_attention(group: dist.ProcessGroup, call: Call) -> Tensor:
+def all_to_all_attention(group: dist.ProcessGroup, call: AttentionCall) -> Tensor:
     """Compute the attention of this rank's queries, which are one chunk, to the keys of all ranks."""
     call = call.prepared()
     size = group.size()

@@ -9,7 +9,7 @@ from torch.nn import functional
 from torch.overrides import TorchFunctionMode, redispatch_function
 
 
-class Call(NamedTuple):
+class AttentionCall(NamedTuple):
     """The arguments of `scaled_dot_product_attention`. Tensors have the shape (batch, heads, positions, head size).
 
     Under context parallelism `attn_mask` covers the whole sequence, and the other tensors only a rank's positions.
@@ -28,7 +28,7 @@ class Call(NamedTuple):
         """Call torch's `scaled_dot_product_attention` with these arguments."""
         return functional.scaled_dot_product_attention(*self[:6], scale=self.scale, enable_gqa=self.enable_gqa)
 
-    def prepared(self) -> Call:
+    def prepared(self) -> AttentionCall:
         """Return the call with the dtypes in which autocast would compute it, and a mask of four dimensions."""
         device = self.query.device.type
         mask = self.attn_mask
@@ -38,10 +38,10 @@ class Call(NamedTuple):
             for index, tensor in enumerate(tensors):
                 if tensor is not None and tensor.is_floating_point():
                     tensors[index] = tensor.to(dtype)
-        return Call._make([*tensors, *self[4:]])
+        return AttentionCall._make([*tensors, *self[4:]])
 
 
-Attend = Callable[[Call], Tensor]
+Attend = Callable[[AttentionCall], Tensor]
 
 
 def with_attention(attend: Attend, forward: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -57,7 +57,7 @@ class _Replaced(TorchFunctionMode):
 
     def __torch_function__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if func is functional.scaled_dot_product_attention:
-            return self._attend(Call(*args, **(kwargs or {})))
+            return self._attend(AttentionCall(*args, **(kwargs or {})))
         # This function calls `scaled_dot_product_attention`. Torch leaves a mode inside its handler, so enter it again.
         if func is functional.multi_head_attention_forward:
             with self:

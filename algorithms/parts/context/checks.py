@@ -9,7 +9,7 @@ from typing import Any
 from torch import nn
 
 from algorithms.parts.context.chunks import Chunks
-from algorithms.parts.context.dry_run import Sizes, find_sizes
+from algorithms.parts.context.dry_run import AttentionSizes, find_sizes
 from algorithms.parts.context.plan import ContextRefused, context_plan, is_built_in, refuse_context
 from algorithms.parts.split_models.mesh import MeshSizes
 from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, SettingNames
@@ -72,15 +72,16 @@ def check_context(
     return notes
 
 
-def _read_sizes(problem: Any) -> Sizes:
+def _read_sizes(problem: Any) -> AttentionSizes:
     """Return the length and the numbers of heads that a problem or its model's config states, without a dry run."""
     config = getattr(shapes_of(problem), "config", None)
     text = config.get_text_config() if config is not None and hasattr(config, "get_text_config") else None
     heads = [problem.heads] if getattr(problem, "heads", None) else list_layer_values(text, "num_attention_heads")
-    return Sizes(problem.tokens_per_sample or 0, frozenset(heads or [0]))  # 0 is unknown, and passes every check
+    # A size of 0 is unknown, and passes every check.
+    return AttentionSizes(problem.tokens_per_sample or 0, frozenset(heads or [0]))
 
 
-def _check_sizes(sizes: Sizes, shape: MeshSizes, chunks: Chunks, names: SettingNames) -> None:
+def _check_sizes(sizes: AttentionSizes, shape: MeshSizes, chunks: Chunks, names: SettingNames) -> None:
     """Refuse a length that the chunks do not divide, and with all-to-alls, heads that the ranks do not divide."""
     field = f"{names.prefix}.mesh.context"
     chunks_per_rank = len(chunks.numbers())

@@ -15,7 +15,7 @@ import torch
 from torch import Tensor, nn
 
 from algorithms.parts.context.arguments import POSITIONS, cut_arguments, find_positioned_modules, hidden_of, with_hidden
-from algorithms.parts.context.attention import Call, with_attention
+from algorithms.parts.context.attention import AttentionCall, with_attention
 from algorithms.parts.context.chunks import Chunks
 from algorithms.parts.context.plan import context_plan, refuse_context
 from algorithms.parts.split_models.trace import trace_of
@@ -27,7 +27,7 @@ from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_sa
 _POSITIONS = f"compute positions outside of the blocks, or by `{POSITIONS}` (docs/guides/splitting.md)"
 
 
-class Sizes(NamedTuple):
+class AttentionSizes(NamedTuple):
     """The length of a sequence, and the numbers of heads in the calls of attention."""
 
     length: int
@@ -35,7 +35,7 @@ class Sizes(NamedTuple):
 
 
 @cached_on_problem
-def find_sizes(problem: Problem, chunks: Chunks) -> Sizes | None:
+def find_sizes(problem: Problem, chunks: Chunks) -> AttentionSizes | None:
     """Run the dry run, and return the sizes that it saw; None if the pass does not fit into a GPU's memory.
 
     Raises:
@@ -56,7 +56,7 @@ def find_sizes(problem: Problem, chunks: Chunks) -> Sizes | None:
                     parameter.data = 0.1 * torch.randn_like(parameter)
         if problem.loss(model, first_samples(problem)).isnan():  # a NaN stand-in of `_DryRun` has reached the loss
             refuse_context(f"the outputs of blocks before {names[-1]} to be used by the next block alone")
-        return Sizes(dry_run.length, frozenset(dry_run.heads))
+        return AttentionSizes(dry_run.length, frozenset(dry_run.heads))
     return None
 
 
@@ -67,7 +67,7 @@ class _DryRun:
         self._names = names
         self._chunks = chunks
         self._name = ""  # of the running block, for messages
-        self._recorded = deque[tuple[Call, Tensor]]()  # attention calls and outputs, from `_record` for `_replay`
+        self._recorded = deque[tuple[AttentionCall, Tensor]]()  # calls and outputs, from `_record` for `_replay`
         # the NaN stand-in that a block has returned to the model, and the block's true output
         self._passed: tuple[Tensor, Tensor] | None = None
         self._rounding = Rounding()
@@ -126,7 +126,7 @@ class _DryRun:
             for child, function in originals.items():
                 vars(child)[POSITIONS] = function
 
-    def _record(self, call: Call) -> Tensor:
+    def _record(self, call: AttentionCall) -> Tensor:
         """Compute attention for the unsplit pass, without dropout, and keep the call and its output for `_replay`."""
         if not all(tensor.dim() == 4 and tensor.shape[2] == self.length for tensor in call[:3]):
             shape = f"(batch, heads, {self.length} positions, head size)"
@@ -136,7 +136,7 @@ class _DryRun:
         self._recorded.append((call, output))
         return output.clone()
 
-    def _replay(self, call: Call) -> Tensor:
+    def _replay(self, call: AttentionCall) -> Tensor:
         """Compare a call of attention with the recorded one, and return this rank's part of the recorded output."""
         whole, output = self._recorded.popleft()
         mask = call.attn_mask

@@ -23,20 +23,20 @@ import torch.distributed as dist
 from torch import Tensor
 from torch.nn.functional import pad
 
-from algorithms.parts.context.attention import Call
+from algorithms.parts.context.attention import AttentionCall
 from algorithms.parts.context.chunks import Chunks
 from algorithms.parts.context.kernels import kernel_for
 from harness.core.declarations.permutations import Arrival, permute
 
 
 @dataclass(frozen=True)
-class Ring:
+class RingAttention:
     """Attention among the ranks of a group, each of which passes keys and values on to the next."""
 
     group: dist.ProcessGroup
     chunks: Chunks
 
-    def __call__(self, call: Call) -> Tensor:
+    def __call__(self, call: AttentionCall) -> Tensor:
         """Compute the attention of this rank's queries to the keys of all ranks."""
         call = call.prepared()
         sizes = [tensor.shape[-1] for tensor in call[:3]]
@@ -54,7 +54,7 @@ class Ring:
         """Start sending a tensor to the next rank, and receiving one from the previous rank."""
         return permute(tensor, (*range(1, self.chunks.size), 0), self.group)
 
-    def calls(self, step: int, call: Call) -> Iterator[tuple[int, int, Call]]:
+    def calls(self, step: int, call: AttentionCall) -> Iterator[tuple[int, int, AttentionCall]]:
         """Yield the attention calls of one ring step, each with the indices of its query chunk and key chunk."""
         source = (self.chunks.rank - step) % self.chunks.size  # the rank that owns this step's keys and values
         queries, keys, values = (tensor.chunk(2, 2) for tensor in call[:3])  # a rank has an early and a late chunk
@@ -63,7 +63,8 @@ class Ring:
                 if column <= row or not call.is_causal:
                     mask = None if call.attn_mask is None else self._cut_mask(call.attn_mask, row, column, queries[i])
                     is_causal = call.is_causal and column == row
-                    yield i, j, Call(queries[i], keys[j], values[j], mask, call.dropout_p, is_causal, call.scale)
+                    options = mask, call.dropout_p, is_causal, call.scale
+                    yield i, j, AttentionCall(queries[i], keys[j], values[j], *options)
 
     def _cut_mask(self, whole: Tensor, row: int, column: int, query: Tensor) -> Tensor:
         """Return the additive attention mask for one query chunk and one key chunk."""
@@ -81,14 +82,16 @@ class _RingAttention(torch.autograd.Function):
 
     @staticmethod
     @override
-    def forward(ctx: Any, ring: Ring, query: Tensor, key_value: Tensor, mask: Tensor | None, *options: Any) -> Tensor:
-        kernel = kernel_for(Call(query, key_value[0], key_value[1], mask, *options))
+    def forward(
+        ctx: Any, ring: RingAttention, query: Tensor, key_value: Tensor, mask: Tensor | None, *options: Any
+    ) -> Tensor:
+        kernel = kernel_for(AttentionCall(query, key_value[0], key_value[1], mask, *options))
         present = key_value  # the keys and values that have come around to this rank in the current step
         results: dict[int, tuple[Tensor, Tensor]] = {}  # the output and log-sum-exp of each query chunk
         states: list[list[Tensor]] = []  # for each call of the kernel, the further tensors that its backward pass needs
         for step in range(ring.chunks.size):
             arrival = ring.pass_on(present) if step < ring.chunks.size - 1 else None
-            for i, _, call in ring.calls(step, Call(query, present[0], present[1], mask, *options)):
+            for i, _, call in ring.calls(step, AttentionCall(query, present[0], present[1], mask, *options)):
                 output, sums, *state = kernel.forward(call)
                 results[i] = _merge_results(results.get(i), output, sums, call.attn_mask)
                 states.append(state)
@@ -114,7 +117,7 @@ class _RingAttention(torch.autograd.Function):
         for step in range(ring.chunks.size):
             arrival = ring.pass_on(present) if step < ring.chunks.size - 1 else None
             terms = []  # for each call, the index of the key chunk, and the gradients of its keys and values
-            for i, j, call in ring.calls(step, Call(query, present[0], present[1], mask, *ctx.options)):
+            for i, j, call in ring.calls(step, AttentionCall(query, present[0], present[1], mask, *ctx.options)):
                 state = [next(states) for _ in range(ctx.state_size)]
                 chunk_gradient, *kv_gradients = ctx.kernel.backward(call, gradients[i], outputs[i], sums[i], *state)
                 query_gradient.chunk(2, 2)[i].add_(chunk_gradient)

@@ -12,7 +12,7 @@ from algorithms.parts.context.arguments import POSITIONS, cut_arguments, find_po
 from algorithms.parts.context.attention import Attend, with_attention
 from algorithms.parts.context.chunks import Chunks
 from algorithms.parts.context.plan import context_plan
-from algorithms.parts.context.ring import Ring
+from algorithms.parts.context.ring import RingAttention
 from algorithms.parts.split_models.meta_model import MetaModel
 from algorithms.parts.split_models.trace import trace_of
 from algorithms.parts.tensor_parallel.randomness import ShardedRandomness
@@ -33,7 +33,7 @@ class ContextSplit:
         self._device = device
         self._group = mesh.group("context")
         self._chunks = Chunks(mesh.size("context"), mesh.index("context"), is_ring)
-        ring = Ring(self._group, self._chunks)
+        ring = RingAttention(self._group, self._chunks)
         exchange = partial(all_to_all_attention, self._group)
         self._attend: Attend = ring if is_ring else exchange
         self._arguments: dict[nn.Module, Arguments] = {}  # each block's arguments for a whole sequence; see `record_`

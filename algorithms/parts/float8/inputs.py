@@ -8,7 +8,7 @@ import torch
 from torch import Tensor
 
 from algorithms.parts.float8.nodes import Deferred, make_placeholder
-from algorithms.parts.float8.operands import Exchange, Operand
+from algorithms.parts.float8.operands import Operand, OperandExchange
 from algorithms.parts.float8.recipes import E4M3, Cast, Recipe
 from algorithms.parts.tensor_parallel.activations import TensorGroup
 from algorithms.parts.tensor_parallel.overlap import cast_like_autocast, run_after
@@ -33,7 +33,7 @@ class Input:
         self.overlaps = group is not None and group.pieces > 0  # `pieces` is 0 if collectives overlap no matmuls
         values = x.detach()
         self.restorer = Restorer(None)
-        exchange = None if group is None else Exchange(recipe, group, x.shape)
+        exchange = None if group is None else OperandExchange(recipe, group, x.shape)
         if exchange and group and group.sequence_parallel:
             packed = exchange.packed(values, E4M3)
             self.operand = exchange.gathered(packed, E4M3)
@@ -71,7 +71,7 @@ class Restorer:
         weights: the number of weight gradients that still need the input.
     """
 
-    def __init__(self, exchange: Exchange | None) -> None:
+    def __init__(self, exchange: OperandExchange | None) -> None:
         self._exchange = exchange
         self.gathers = exchange is not None
         self.weights = 0

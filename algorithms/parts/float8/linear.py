@@ -14,7 +14,7 @@ from torch import Tensor
 
 from algorithms.parts.float8.inputs import Input, LastInput, Restorer
 from algorithms.parts.float8.nodes import Deferred, Output, make_placeholder
-from algorithms.parts.float8.operands import Exchange, Operand
+from algorithms.parts.float8.operands import Operand, OperandExchange
 from algorithms.parts.float8.recipes import E4M3, Cast, Recipe
 from algorithms.parts.float8.scaled_mm import multiply_scaled
 from algorithms.parts.tensor_parallel.activations import TensorGroup
@@ -75,7 +75,7 @@ class Float8Weight:
         group.forget()  # frees the inputs that the group has cached for column-parallel layers
         if not group.sequence_parallel:
             return self._add_bias(group.leave(self.times(x)))
-        exchange = Exchange(self.recipe, group, (len(x), x.shape[1] // group.size, *x.shape[2:]))
+        exchange = OperandExchange(self.recipe, group, (len(x), x.shape[1] // group.size, *x.shape[2:]))
         return self._add_bias(_Call(self, Input(self.recipe, x, None), exchange=exchange).output())
 
     def times(self, x: Tensor, ends: Tensor | None = None) -> Tensor:
@@ -94,7 +94,11 @@ class _Call:
     """
 
     def __init__(
-        self, weight: Float8Weight, layer_input: Input, ends: Tensor | None = None, exchange: Exchange | None = None
+        self,
+        weight: Float8Weight,
+        layer_input: Input,
+        ends: Tensor | None = None,
+        exchange: OperandExchange | None = None,
     ) -> None:
         self._weight = weight
         self._given = [layer_input]  # a list, so that `output` can drop the input

@@ -64,7 +64,7 @@ class Operand:
             self._arriving.pop(0).wait()
 
 
-class Exchange:
+class OperandExchange:
     """The collectives on one activation of a tensor-parallel group, with rows in the order of `overlap.py`.
 
     Args:

@@ -17,7 +17,7 @@ from algorithms.parts.pipeline.stages import find_holders, find_units, inputs_li
 from algorithms.parts.split_models.flat_parameters import slots_of
 from algorithms.parts.split_models.local_parameters import FlatShard, LocalParameter, local_parameters, observed_part
 from algorithms.parts.split_models.meta_model import MetaModel
-from algorithms.parts.split_models.split_optimizer import Settings, SplitOptimizer
+from algorithms.parts.split_models.split_optimizer import SplitOptimizer, StepSettings
 from algorithms.parts.step.shards import JoinedShards
 from algorithms.parts.step.unused import MARK, UnusedParameters
 from algorithms.parts.step.weighing import Loss, weighing_of
@@ -91,7 +91,7 @@ class ShardedModel[Kind: LayerShard]:
         part: where the shards lie in the model, for `worker.observe`.
     """
 
-    def __init__(self, settings: Settings, problem: Any, worker: Worker, kind: type[Kind]) -> None:
+    def __init__(self, settings: StepSettings, problem: Any, worker: Worker, kind: type[Kind]) -> None:
         built = MetaModel(problem, worker)
         model = built.model
         modules = []

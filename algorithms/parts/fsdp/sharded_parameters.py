@@ -14,7 +14,7 @@ from torch.distributed.tensor import DTensor
 from algorithms.parts.fsdp.wrapping import Sharding
 from algorithms.parts.split_models.local_parameters import LocalParameter, shards_of_dtensor
 from algorithms.parts.split_models.local_weights import Gradients, LocalWeights
-from algorithms.parts.split_models.split_optimizer import Settings, SplitOptimizer
+from algorithms.parts.split_models.split_optimizer import SplitOptimizer, StepSettings
 from algorithms.parts.step.footprint import Footprint
 from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
@@ -33,7 +33,7 @@ class ShardedParameters(LocalWeights):
 
     def __init__(
         self,
-        settings: Settings,
+        settings: StepSettings,
         worker: Worker,
         mesh: WorkerMesh,
         parameters: Sequence[LocalParameter],

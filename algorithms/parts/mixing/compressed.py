@@ -19,7 +19,7 @@ import torch
 from algorithms.parts.compression.bits import join_bytes
 from algorithms.parts.compression.compressor import Compressor
 from algorithms.parts.compression.differences import KnownByDifferences
-from algorithms.parts.mixing.matrices import Row, begin_messages
+from algorithms.parts.mixing.matrices import MixingRow, begin_messages
 from algorithms.parts.sums import FEW, upcast_for_sum
 from harness.state.stateful import Stateful
 
@@ -41,7 +41,7 @@ class CompressedAveraging(Stateful):
     def __init__(
         self,
         vector: torch.Tensor,
-        row: Row,
+        row: MixingRow,
         compressor: Compressor,
         step: float,
         generator: torch.Generator,

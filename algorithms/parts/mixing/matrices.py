@@ -40,7 +40,7 @@ _FOLLOWED_WORKERS = 64  # the noise of at most this many workers is followed thr
 
 
 @dataclass(frozen=True)
-class Row:
+class MixingRow:
     """One worker's row of the mixing matrix in one step, and the workers that it sends to.
 
     Args:
@@ -53,10 +53,10 @@ class Row:
     receives: dict[int, float]
     sends: tuple[int, ...]
 
-    def between(self, rank_of: Callable[[int], int]) -> Row:
+    def between(self, rank_of: Callable[[int], int]) -> MixingRow:
         """Return this row with each node of the graph replaced by its rank."""
         receives = {rank_of(node): weight for node, weight in self.receives.items()}
-        return Row(self.own, receives, tuple(map(rank_of, self.sends)))
+        return MixingRow(self.own, receives, tuple(map(rank_of, self.sends)))
 
 
 class _SparseMatrix:
@@ -77,12 +77,12 @@ class _SparseMatrix:
         matrix[self._rows, self._columns] = self._weights
         return matrix
 
-    def make_row(self, rank: int) -> Row:
+    def make_row(self, rank: int) -> MixingRow:
         entries = slice(self._row_starts[rank], self._row_starts[rank + 1])
         receives = dict(zip(self._columns[entries].tolist(), self._weights[entries].tolist(), strict=True))
         receivers = self._receivers[self._column_starts[rank] : self._column_starts[rank + 1]].tolist()
         self_weight = receives.pop(rank, 0.0)
-        return Row(self_weight, receives, sends=tuple(other for other in receivers if other != rank))
+        return MixingRow(self_weight, receives, sends=tuple(other for other in receivers if other != rank))
 
 
 @dataclass(frozen=True)
@@ -116,8 +116,8 @@ class Mixing(Component, ABC):
         """Return W of every step of a period, float64, shape (workers, workers)."""
         return [matrix.make_dense() for matrix in self._weigh_graphs(num_workers)]
 
-    def rows(self, num_workers: int, rank: int) -> list[Row]:
-        """Return one worker's `Row` for every step of a period."""
+    def rows(self, num_workers: int, rank: int) -> list[MixingRow]:
+        """Return one worker's `MixingRow` for every step of a period."""
         return [matrix.make_row(rank) for matrix in self._list_sparse(num_workers)]
 
     def is_doubly_stochastic(self, num_workers: int) -> bool:
@@ -227,7 +227,7 @@ def spectral_gap(matrices: Iterable[np.ndarray]) -> float:
     return max(0.0, 1 - math.exp(log_lambda_2 / len(log_scales)))  # the root for a single step
 
 
-class Exchange:
+class GossipStep:
     """One step of gossip averaging. The constructor starts its sends and receives.
 
     Args:
@@ -235,7 +235,7 @@ class Exchange:
         row: this worker's row of the mixing matrix.
     """
 
-    def __init__(self, vector: torch.Tensor, row: Row) -> None:
+    def __init__(self, vector: torch.Tensor, row: MixingRow) -> None:
         self._vector = vector
         self._row = row
         self._buffers = {rank: torch.empty_like(vector) for rank in row.receives}

@@ -4,7 +4,7 @@ import torch
 
 from algorithms.parts.compression.compressor import Compressor, Uncompressed
 from algorithms.parts.mixing.compressed import CompressedAveraging
-from algorithms.parts.mixing.matrices import Exchange, Mixing
+from algorithms.parts.mixing.matrices import GossipStep, Mixing
 from algorithms.parts.replica.replica import Replica
 from harness.errors import require
 from harness.state.stateful import Stateful
@@ -22,7 +22,7 @@ class Neighbours(Stateful):
         self._rows = [row.between(replica.peer) for row in mixing.rows(replica.count, replica.index)]
         self._step = -1
 
-    def begin_average(self, vector: torch.Tensor) -> Exchange:
+    def begin_average(self, vector: torch.Tensor) -> GossipStep:
         """Begin to send a vector to the neighbours, and to receive theirs. All replicas call this equally often.
 
         Returns:
@@ -30,7 +30,7 @@ class Neighbours(Stateful):
             vector must not change until then.
         """
         self._step += 1
-        return Exchange(vector, self._rows[self._step % len(self._rows)])
+        return GossipStep(vector, self._rows[self._step % len(self._rows)])
 
     def average_by_differences(
         self,

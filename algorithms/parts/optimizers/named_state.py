@@ -16,7 +16,7 @@ import torch
 from algorithms.parts.optimizers.bound import BoundOptimizer
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
 from algorithms.parts.optimizers.parameter_groups import selects
-from harness.core.checkpoints.chunks import Key, Reader, Shard
+from harness.core.checkpoints.chunks import ChunkReader, Key, Shard
 from harness.core.checkpoints.named import GROUPS, STATE, NamedState
 from harness.core.checkpoints.rates import rescale_state_
 from harness.core.checkpoints.writing import Item
@@ -127,7 +127,7 @@ class ModelAndOptimizer(NamedState):
         return {"optimizers": rests, "has_views": has_views, "learning_rate": self._optimizer.first_learning_rate}
 
     @override
-    def load_(self, reader: Reader, weights_key: str, rest: Any, is_moved: bool) -> None:
+    def load_(self, reader: ChunkReader, weights_key: str, rest: Any, is_moved: bool) -> None:
         for weight in [*self._weights, *self._copies]:
             reader.fill_((weights_key, plain_name(weight.name)), weight.shard())
 
@@ -143,7 +143,7 @@ class ModelAndOptimizer(NamedState):
                 flat.bind_views()
         self._load_optimizers(reader, saved, rest)
 
-    def _load_optimizers(self, reader: Reader, saved: Mapping[str, list[Key]], rest: Any) -> None:
+    def _load_optimizers(self, reader: ChunkReader, saved: Mapping[str, list[Key]], rest: Any) -> None:
         """Build a `state_dict` for each of torch's optimizers from the saved options and tensors, and load it."""
         factor = self._optimizer.first_learning_rate / rest["learning_rate"] if rest["learning_rate"] else 1.0
         groups = [(key[2], reader.value(key)) for key in reader.under(*GROUPS) if key[3] == "params"]
@@ -201,10 +201,10 @@ class ModelAndOptimizer(NamedState):
                     value = Shard.whole(value) if is_dense(value) else plain(value, f"the optimizer's {key}")
                 yield Item((*STATE, plain_name(local.name), key), value)
 
-    def _is_sharded(self, reader: Reader, key: Key, local: Held) -> bool:
+    def _is_sharded(self, reader: ChunkReader, key: Key, local: Held) -> bool:
         return reader.entries[key].shape == list(local.shape) and key[3] not in _COUNTS
 
-    def _are_alike(self, reader: Reader, saved: Mapping[str, list[Key]]) -> bool:
+    def _are_alike(self, reader: ChunkReader, saved: Mapping[str, list[Key]]) -> bool:
         """Return whether all parameters have taken the same steps, so that one flat parameter can stand for them."""
         summaries = set()
         for name, keys in saved.items():
@@ -217,7 +217,7 @@ class ModelAndOptimizer(NamedState):
         return len(summaries) <= 1
 
     def _load_tensor_state(
-        self, reader: Reader, saved: Mapping[str, list[Key]], parameter: torch.Tensor, fresh: Mapping[str, Any]
+        self, reader: ChunkReader, saved: Mapping[str, list[Key]], parameter: torch.Tensor, fresh: Mapping[str, Any]
     ) -> dict[str, Any]:
         """Load the optimizer state of one tensor, reusing the memory of any existing state."""
         state: dict[str, Any] = {}

@@ -14,7 +14,7 @@ import torch.distributed as dist
 
 
 @dataclass
-class Message:
+class StageMessage:
     """A tensor in flight from or to a neighbor.
 
     Args:
@@ -41,21 +41,21 @@ class Neighbors:
 
     def __init__(self, on_gpu: bool) -> None:
         self._on_gpu = on_gpu
-        self._deferred: dict[int, Message] = {}  # receives that have not started, by source rank
+        self._deferred: dict[int, StageMessage] = {}  # receives that have not started, by source rank
 
-    def receive(self, tensor: torch.Tensor, source: int) -> Message:
+    def receive(self, tensor: torch.Tensor, source: int) -> StageMessage:
         """Announce that a tensor will arrive from a neighbor."""
         if not self._on_gpu:
-            return Message(tensor, dist.irecv(tensor, source))
+            return StageMessage(tensor, dist.irecv(tensor, source))
         assert source not in self._deferred
-        self._deferred[source] = Message(tensor, None, partial(self._start_batch, source))
+        self._deferred[source] = StageMessage(tensor, None, partial(self._start_batch, source))
         return self._deferred[source]
 
-    def send(self, tensor: torch.Tensor, target: int) -> Message:
+    def send(self, tensor: torch.Tensor, target: int) -> StageMessage:
         """Begin to send a tensor."""
         if not self._on_gpu:
-            return Message(tensor, dist.isend(tensor, target))
-        return Message(tensor, self._start_batch(target, dist.P2POp(dist.isend, tensor, target))[0])
+            return StageMessage(tensor, dist.isend(tensor, target))
+        return StageMessage(tensor, self._start_batch(target, dist.P2POp(dist.isend, tensor, target))[0])
 
     def _start_batch(self, peer: int, *sends: dist.P2POp) -> list[dist.Work]:
         """Start sends in one batch with the deferred receive from the peer, if there is one."""

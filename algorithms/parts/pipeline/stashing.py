@@ -15,7 +15,7 @@ from torch import nn
 
 from algorithms.flat import flatten_
 from algorithms.parts.pipeline.held_stages import HeldStages
-from algorithms.parts.pipeline.neighbors import Message, Neighbors
+from algorithms.parts.pipeline.neighbors import Neighbors, StageMessage
 from algorithms.parts.pipeline.stage_shapes import cast_outputs
 from algorithms.parts.split_models.shared_batches import BatchReader
 from algorithms.parts.step.gradient import Block
@@ -62,7 +62,7 @@ class Stashed:
 
 
 @dataclass
-class InFlight:
+class StashedBatch:
     """A batch whose forward pass has run on this stage, and whose backward pass has not.
 
     Args:
@@ -72,11 +72,11 @@ class InFlight:
 
     samples: Samples
     learning_rate: float
-    arrival: Message | None
+    arrival: StageMessage | None
     version: int = 0  # the number of updates behind the weights that this batch uses
     stashed: Stashed | None = None
     outputs: torch.Tensor | None = None  # at the last stage, this is the loss
-    answer: Message | None = None  # the receive of the outputs' gradient, once it has started
+    answer: StageMessage | None = None  # the receive of the outputs' gradient, once it has started
 
 
 class StashingStage:
@@ -111,19 +111,19 @@ class StashingStage:
         self.depth = worker.num_workers - worker.rank
         self._free = deque(Stashed(held.stages[worker.rank], gradient) for _ in range(self.depth))  # copies not in use
         self._shapes: dict[int, list[torch.Tensor]] = {}  # keyed by batch size, since the last batch may be smaller
-        self._in_flight: deque[InFlight] = deque()
+        self._in_flight: deque[StashedBatch] = deque()
         self._neighbors = Neighbors(worker.memory.on_gpu)
-        self._sent: deque[Message] = deque()  # the sends that have not been waited for
-        self._arrival: Message | None = None  # the receive of the next batch's inputs
+        self._sent: deque[StageMessage] = deque()  # the sends that have not been waited for
+        self._arrival: StageMessage | None = None  # the receive of the next batch's inputs
 
-    def expect(self, samples: Samples, learning_rate: float) -> InFlight:
+    def expect(self, samples: Samples, learning_rate: float) -> StashedBatch:
         """Begin to receive the inputs of the next batch."""
         if len(samples) not in self._shapes:
             with self._worker.clock.paused():
                 self._shapes[len(samples)] = self._held.shapes(len(samples))
         rank = self._worker.rank
         self._arrival = None if self._is_first else self._receive(len(samples), boundary=rank, source=rank - 1)
-        return InFlight(samples, learning_rate, self._arrival)
+        return StashedBatch(samples, learning_rate, self._arrival)
 
     def await_next(self) -> None:
         """Wait for the inputs of the next batch, before the model is observed.
@@ -134,7 +134,7 @@ class StashingStage:
         if self._arrival is not None:
             self._arrival.wait()
 
-    def forward(self, batch: InFlight, weights: torch.Tensor, steps: int) -> None:
+    def forward(self, batch: StashedBatch, weights: torch.Tensor, steps: int) -> None:
         """Run a batch's forward pass with the newest weights.
 
         Args:
@@ -162,14 +162,14 @@ class StashingStage:
         batch.outputs = cast_outputs(outputs, shapes[rank + 1])
         self._send(batch.outputs.detach(), rank + 1)
 
-    def _expect_gradient(self, batch: InFlight) -> None:
+    def _expect_gradient(self, batch: StashedBatch) -> None:
         """Begin to receive the gradient of a batch's outputs: gloo sends it only to a stage that expects it."""
         next_stage = self._worker.rank + 1
         needed = self._shapes[len(batch.samples)][next_stage].requires_grad
         if needed and batch.answer is None and not self._is_last:
             batch.answer = self._receive(len(batch.samples), boundary=next_stage, source=next_stage)
 
-    def backward(self, batch: InFlight) -> None:
+    def backward(self, batch: StashedBatch) -> None:
         """Run the oldest batch's backward pass, with the weights of its forward pass."""
         assert batch.outputs is not None and batch.stashed is not None
         rank = self._worker.rank
@@ -188,7 +188,7 @@ class StashingStage:
         while self._sent:
             self._sent.popleft().wait()
 
-    def _receive(self, samples: int, boundary: int, source: int) -> Message:
+    def _receive(self, samples: int, boundary: int, source: int) -> StageMessage:
         """Begin to receive the input of stage number `boundary`, or the gradient of that input."""
         template = self._shapes[samples][boundary]
         tensor = torch.empty(template.shape, dtype=template.dtype, device=self._worker.device)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 import torch
 import torch.distributed as dist
 
-from algorithms.parts.search.strategies import Job, Jobs
+from algorithms.parts.search.strategies import Jobs, TrialStretch
 from algorithms.parts.servers.correspondence import Correspondence
 from harness.core.contract.deaths import PeersDied
 from harness.core.worker import Worker
@@ -38,9 +38,9 @@ class SearchServer(Stateful):
         self._load = load
         self._workers = Correspondence(worker, torch.zeros(2, dtype=torch.float64))  # a result is (loss, steps)
         # For each busy worker: its job, the buffer for the trained model, and the receive into that buffer.
-        self._running: dict[int, tuple[Job, torch.Tensor, dist.Work | None]] = {}
+        self._running: dict[int, tuple[TrialStretch, torch.Tensor, dist.Work | None]] = {}
         self._waiting: list[int] = []  # the workers that wait for a job
-        self._lost: list[Job] = []  # the jobs of dead workers, which others repeat
+        self._lost: list[TrialStretch] = []  # the jobs of dead workers, which others repeat
         self._present = set[int]()  # the living workers that have not been told to stop
         self._best = initial  # the state of the best trial so far
         self._score = (math.inf, 0)  # (loss, trial) of that state
@@ -83,7 +83,9 @@ class SearchServer(Stateful):
         self._waiting.append(source)
         return None
 
-    def _record(self, job: Job, weights: torch.Tensor, work: dist.Work | None, loss: float, steps: float) -> None:
+    def _record(
+        self, job: TrialStretch, weights: torch.Tensor, work: dist.Work | None, loss: float, steps: float
+    ) -> None:
         """Record the result of a job. If it is the best one so far, its model becomes the model of the run."""
         assert work is not None  # None only for a rank outside the group
         work.wait()
@@ -102,7 +104,7 @@ class SearchServer(Stateful):
         while self._waiting:
             is_stopping = self._jobs.over or self._worker.state.is_due()
             if self._lost:
-                job: Job | None = self._lost.pop()
+                job: TrialStretch | None = self._lost.pop()
             else:
                 job = None if is_stopping else self._jobs.next()
             if job is None and not is_stopping:

@@ -21,7 +21,7 @@ ROUNDING = 1e-9  # relative tolerance for floating-point error in the sizes of r
 
 
 @dataclass(frozen=True)
-class Job:
+class TrialStretch:
     """A stretch of one trial's training, which one worker runs.
 
     Args:
@@ -44,11 +44,11 @@ class Jobs(Stateful, ABC):
         """Whether there will be no more jobs, whatever the running jobs report."""
 
     @abstractmethod
-    def next(self) -> Job | None:
+    def next(self) -> TrialStretch | None:
         """Return the next job, or None if that depends on running jobs or there are no more."""
 
     @abstractmethod
-    def report(self, job: Job, loss: float) -> None:
+    def report(self, job: TrialStretch, loss: float) -> None:
         """Record the loss with which a job ended."""
 
 
@@ -83,11 +83,11 @@ class Rungs(Jobs):
         return not self._queue and not self._budgets
 
     @override
-    def next(self) -> Job | None:
-        return Job(*self._queue.pop()) if self._queue else None
+    def next(self) -> TrialStretch | None:
+        return TrialStretch(*self._queue.pop()) if self._queue else None
 
     @override
-    def report(self, job: Job, loss: float) -> None:
+    def report(self, job: TrialStretch, loss: float) -> None:
         self._losses[job.trial] = loss
         if len(self._losses) == self._awaited and self._budgets:
             next_rung = len(self.sizes) - len(self._budgets)
@@ -135,7 +135,7 @@ class Asha(Jobs):
         return self._left <= 0
 
     @override
-    def next(self) -> Job | None:
+    def next(self) -> TrialStretch | None:
         if self.over:
             return None
         job = self._promote_trial() or self._begin_trial()
@@ -143,20 +143,20 @@ class Asha(Jobs):
         return job
 
     @override
-    def report(self, job: Job, loss: float) -> None:
+    def report(self, job: TrialStretch, loss: float) -> None:
         self._losses[self._ends.index(job.end)][job.trial] = loss
 
-    def _promote_trial(self) -> Job | None:
+    def _promote_trial(self) -> TrialStretch | None:
         for rung in reversed(range(len(self._ends) - 1)):
             for trial in rank_trials(self._losses[rung])[: len(self._losses[rung]) // self._reduction]:
                 if trial not in self._promoted[rung]:
                     self._promoted[rung].add(trial)
-                    return Job(trial, self._ends[rung], self._ends[rung + 1])
+                    return TrialStretch(trial, self._ends[rung], self._ends[rung + 1])
         return None
 
-    def _begin_trial(self) -> Job:
+    def _begin_trial(self) -> TrialStretch:
         self._begun += 1
-        return Job(self._begun - 1, 0, self._ends[0])
+        return TrialStretch(self._begun - 1, 0, self._ends[0])
 
 
 def rank_trials(losses: dict[int, float]) -> list[int]:

@@ -11,7 +11,7 @@ from torch import nn
 from algorithms.flat import flatten_
 from algorithms.parts.split_models.local_parameters import LocalParameter
 from algorithms.parts.split_models.local_weights import Gradients, LocalWeights
-from algorithms.parts.split_models.split_optimizer import Settings, SplitOptimizer
+from algorithms.parts.split_models.split_optimizer import SplitOptimizer, StepSettings
 from algorithms.parts.step.unused import UnusedParameters
 from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
@@ -33,7 +33,7 @@ class FlatParameters(LocalWeights):
 
     def __init__(
         self,
-        settings: Settings,
+        settings: StepSettings,
         worker: Worker,
         mesh: WorkerMesh,
         parameters: Sequence[LocalParameter],

@@ -23,7 +23,7 @@ from algorithms.parts.split_models.flat_parameters import slots_of
 from algorithms.parts.split_models.local_parameters import FlatShard, LocalParameter
 from algorithms.parts.split_models.local_weights import Gradients, LocalWeights
 from algorithms.parts.split_models.overlapped_sum import OverlappedSum
-from algorithms.parts.split_models.split_optimizer import Settings, SplitOptimizer
+from algorithms.parts.split_models.split_optimizer import SplitOptimizer, StepSettings
 from algorithms.parts.step.unused import UnusedParameters
 from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.checkpoints.named import NamedState
@@ -59,7 +59,7 @@ class MasterParameters(LocalWeights):
 
     def __init__(
         self,
-        settings: Settings,
+        settings: StepSettings,
         worker: Worker,
         mesh: WorkerMesh,
         parameters: Sequence[LocalParameter],

@@ -31,7 +31,7 @@ from harness.state.stateful import load_
 _SMALL = 2**16  # smaller tensors are concatenated, which is cheaper than taking a norm of each
 
 
-class Settings(Protocol):
+class StepSettings(Protocol):
     """The settings of an algorithm that decide its optimizer step."""
 
     @property
@@ -62,7 +62,7 @@ class SplitOptimizer:
 
     def __init__(
         self,
-        settings: Settings,
+        settings: StepSettings,
         worker: Worker,
         mesh: WorkerMesh,
         parameters: Sequence[LocalParameter],

@@ -33,7 +33,7 @@ _FAILED = re.compile(r"failed \(exitcode: (-?\d+)\) local_rank: (\d+)")  # torch
 
 
 @dataclass(frozen=True)
-class Job:
+class ScriptJob:
     """The settings that the launcher gives to all ranks.
 
     Args:
@@ -58,7 +58,7 @@ class Job:
         (folder / "job").write_bytes(pickle.dumps(self))
 
     @staticmethod
-    def read(folder: Path) -> Job:
+    def read(folder: Path) -> ScriptJob:
         """Return the job in a folder."""
         return pickle.loads((folder / "job").read_bytes())
 

@@ -27,7 +27,7 @@ from hardware.launcher.common.script import Script, exit_status, note_of, seed_r
 from hardware.launcher.common.spawning import apply_changes, borrow_variables
 from hardware.launcher.common.steps import Steps, Stopped
 from hardware.launcher.real.collectives import Collectives
-from hardware.launcher.real.files import Job, RankFiles, RoleFiles
+from hardware.launcher.real.files import RankFiles, RoleFiles, ScriptJob
 from hardware.launcher.real.spawns import STOP, Parent, Seat, needs_other_ranks, resolve_size, watch_groups
 from hardware.real.backend import gloo_threads
 from hardware.real.timing.breakdown import Details, Ledger
@@ -97,7 +97,7 @@ class _Cores(CoreWatch):
 class Recorder:
     """Records what the script of this process does from now on, and calls `after_step` at each step's end."""
 
-    def __init__(self, job: Job, rank: int, files: RankFiles) -> None:
+    def __init__(self, job: ScriptJob, rank: int, files: RankFiles) -> None:
         self._job = job
         self._files = files
         self._pid = os.getpid()
@@ -190,7 +190,7 @@ def main() -> None:
     """Run the job in the folder that the command line names, as the rank that torchrun's environment names."""
     folder = Path(sys.argv[1])
     rank = int(os.environ["RANK"])
-    job = Job.read(folder)
+    job = ScriptJob.read(folder)
     attempt = int(os.environ["TORCHELASTIC_RESTART_COUNT"])
     options = job.options
     parent = Parent(folder, attempt, rank, is_alone=rank == 0, knows_rank=bool(options.rank_flag))
@@ -219,13 +219,13 @@ def main() -> None:
 def arrive(*fields: Any) -> None:
     """Set up a process that was spawned without a fork, before it imports the script; `fields` make its `Seat`."""
     seat = Seat(*fields)
-    job = Job.read(Path(seat.folder))
+    job = ScriptJob.read(Path(seat.folder))
     seed_rank(job.options.seed, seat.rank, seat.number)
     _take_seat(seat, job)
     _make_script(job.options).prepare()
 
 
-def _take_seat(seat: Seat, job: Job) -> None:
+def _take_seat(seat: Seat, job: ScriptJob) -> None:
     """Begin to record in this spawned process, and wrap the `Process.run` that it is about to call."""
     apply_changes(seat.variables)
     saved_stderr = os.dup(2)
@@ -283,7 +283,7 @@ def _make_script(options: Options) -> Script:
     return Script(options.script, options.arguments_of_rank(), options.is_module)
 
 
-def _begin_recording(job: Job, rank: int, files: RankFiles) -> Recorder:
+def _begin_recording(job: ScriptJob, rank: int, files: RankFiles) -> Recorder:
     _redirect_output(job.outputs.get(rank))
     if job.cpus is not None:
         pin(job.cpus[rank % len(job.cpus)])

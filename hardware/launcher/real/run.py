@@ -23,7 +23,7 @@ from hardware.launcher.common.guard import guarded
 from hardware.launcher.common.memory_guard import PREDICT_SIMULATED, MemoryGuard
 from hardware.launcher.common.options import Options
 from hardware.launcher.common.output import Output
-from hardware.launcher.real.files import Job, read_attempts
+from hardware.launcher.real.files import ScriptJob, read_attempts
 from hardware.real.cores import cuda, simd
 from hardware.real.cores.idle_cores import put_idle_cores_first
 from hardware.real.gpus import Gpus
@@ -81,7 +81,7 @@ def execute(hardware: Hardware, options: Options) -> list[Attempt]:
             outputs[rank] = [stack.enter_context(closing(Output(rank, stream))) for stream in streams]
         paths = {rank: (out.path, errors.path) for rank, (out, errors) in outputs.items()}
         cpus = _choose_cpus(hardware)
-        Job(options, paths, cpus, everywhere=os.sched_getaffinity(0)).write(folder)
+        ScriptJob(options, paths, cpus, everywhere=os.sched_getaffinity(0)).write(folder)
         all_outputs = [output for pair in outputs.values() for output in pair]
         status, stop_reason = _run_torchrun(hardware, options, folder, all_outputs)
         log = (folder / "log").read_text("utf-8", "replace")

@@ -44,7 +44,7 @@ from hardware.launcher.simulated.ranks.wire import Wire
 from hardware.launcher.simulated.script_costs import ScriptCosts
 from hardware.launcher.simulated.spawns.child import Child, allow_gpus
 from hardware.launcher.simulated.spawns.parent import Parent, guard_other_processes
-from hardware.launcher.simulated.spawns.server import Server
+from hardware.launcher.simulated.spawns.server import SpawnServer
 from hardware.launcher.simulated.timing.default_start import fork_by_default, fork_in_child
 from hardware.launcher.simulated.virtual_time import RankClock
 from hardware.simulated.costs.gpu_meter import end_kernel
@@ -85,7 +85,7 @@ class Life:
     began_s: float
     start_s: float
     names_gpus: bool
-    server: Server | None = None
+    server: SpawnServer | None = None
     spawn: int = 0
     children: Sequence[Child] = ()
 
@@ -125,7 +125,7 @@ class Life:
         engine.ask("finish")
         os._exit(0)
 
-    def _wait_for_admission(self, engine: RankEngine, server: Server) -> Parent:
+    def _wait_for_admission(self, engine: RankEngine, server: SpawnServer) -> Parent:
         """Wait until this rank may run the script, and end the process if it never may. Rank 0 never waits."""
         is_admitted, all_run = engine.ask("admission", START) if engine.current.rank else (True, False)
         if not is_admitted:

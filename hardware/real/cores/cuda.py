@@ -55,19 +55,21 @@ def why_no_kernels(used: Sequence[CudaDevice]) -> str:
     """Return a message that names the devices for which torch has no kernels, with a fix; "" if there are none."""
     # Torch lists machine code as "sm_80", which runs up to capability 8.9, and PTX as "compute_80".
     compiled = re.findall(r"(sm|compute)_(\d+)", " ".join(torch.cuda.get_arch_list())) if torch.version.cuda else []
-    gpus = tuple(install_torch.Gpu(device.name, int(device.capability.replace(".", ""))) for device in used)
+    gpus = tuple(install_torch.FoundGpu(device.name, int(device.capability.replace(".", ""))) for device in used)
     if not compiled:
         return ""
     for gpu in gpus:
         lowest = {"sm": gpu.capability // 10 * 10, "compute": 0}  # the driver compiles PTX for any later GPU
         if not any(lowest[kind] <= int(number) <= gpu.capability for kind, number in compiled):
             driver = install_torch.find_driver()
-            remedy = _suggest_build(install_torch.Driver(driver.cuda, (gpu,))) if driver else "install another build"
+            remedy = "install another build"
+            if driver:
+                remedy = _suggest_build(install_torch.NvidiaDriver(driver.cuda, (gpu,)))
             return f"this build has no kernels for {gpu}: {remedy}"
     return ""
 
 
-def _suggest_build(driver: install_torch.Driver) -> str:
+def _suggest_build(driver: install_torch.NvidiaDriver) -> str:
     """Return how to get a build of torch that fits a driver and its GPUs."""
     build = install_torch.fitting_build(driver, platform.machine())
     if build is None:

@@ -47,7 +47,7 @@ class Seat:
     socket: int
 
 
-class Layout(NamedTuple):
+class MachineSizes(NamedTuple):
     """The sizes for a simulation of this machine. `cores_per_socket` is rounded up if the cores divide unevenly."""
 
     sockets: int
@@ -93,11 +93,11 @@ class Topology:
         """Return the same machine with its real sockets, each of which may have several NUMA nodes."""
         return self.with_sockets(self.count_real_sockets())
 
-    def find_layout(self, most_cores: int) -> Layout:
+    def find_layout(self, most_cores: int) -> MachineSizes:
         """Return the layout of the workers that are spread over the real sockets, one on each usable core."""
         cores = min(self.num_cores, most_cores)
         sockets = min(self.count_real_sockets(), cores)
-        return Layout(sockets, math.ceil(cores / sockets), cores)
+        return MachineSizes(sockets, math.ceil(cores / sockets), cores)
 
     def choose_cores(self, num_places: int = FEWEST_PLACES, policy: str = "spread") -> Topology:
         """Return a topology without spare cores: the fast ones, and as many slow ones as `num_places` needs."""

@@ -41,7 +41,7 @@ from harness.environment.wandb_calls.receivers import RefusingReceiver
 from harness.environment.wandb_calls.routing import send_calls_to
 from harness.errors import RanOutOfMemory, TwinclockError, WorkerFailed
 from harness.problems.base import Problem
-from harness.problems.streams.part import Chunk, Part
+from harness.problems.streams.part import Part, StreamChunk
 from harness.state.random_streams import RandomStream
 
 GRACE_S = 5.0  # seconds to wait for a killed process to end
@@ -237,7 +237,7 @@ class _LoadedPart:
     def resume(self, state: Mapping[str, Any]) -> None:
         self._resuming = self._process.ask(Part.resume, pickle.dumps([state]))
 
-    def read(self, size: int, with_state: bool) -> Chunk:
+    def read(self, size: int, with_state: bool) -> StreamChunk:
         while len(self._pending) <= self._ahead:
             self._pending.append(self._process.ask(Part.read, pickle.dumps([size, with_state])))
         if self._resuming is not None:  # a dataset that has no state resumes by reading again, which may take long

@@ -92,7 +92,7 @@ def waited_in_vain(who: str, timeout_s: float) -> WorkerFailed:
 
 @dataclass(frozen=True)
 class Observed:
-    """A snapshot packed by `spool.Packer`, and the files of its large tensors."""
+    """A snapshot packed by `SnapshotPacker`, and the files of its large tensors."""
 
     packed: bytes
     files: Sequence[TensorFile]

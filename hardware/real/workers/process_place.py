@@ -26,7 +26,7 @@ from hardware.real.workers.rendezvous import Rendezvous
 from hardware.real.workers.snapshot_log import SnapshotLog
 from harness.core.contract.observation import MeasuredNote, Observation, SentNote
 from harness.core.serialization.codec import Decoder, encode
-from harness.core.serialization.spool import Packer, TensorFile
+from harness.core.serialization.spool import SnapshotPacker, TensorFile
 
 _VALUES = "the values of worker.memory.put"  # the name of the lock that guards these values
 SENT_STRIDE = 16  # the ranks' counts of bytes lie this many int64 apart, so that no two share a pair of cache lines
@@ -84,7 +84,7 @@ class ProcessPlace(RankPlace):
         self.placement: dict[str, dict[str, object]] = {}
         self._launch = launch
         self._shared: dict[str, torch.Tensor] = {}
-        self._packer = Packer()
+        self._packer = SnapshotPacker()
         self._packing = Lock()
         self._values = SharedValues(launch.values)
         counts = bytearray(8 * SENT_STRIDE * self.num_workers) if launch.sent is None else launch.sent.map()

@@ -14,7 +14,7 @@ from types import FrameType
 import torch.distributed as dist
 
 from hardware.real.world.card import own_card
-from hardware.real.world.job import Job
+from hardware.real.world.job import WorldJob
 from hardware.real.world.member import BEAT_S, StoreLine, work
 from hardware.real.world.snapshots import SnapshotSender, following_flag
 from hardware.real.world.world import World, explain_end
@@ -26,7 +26,7 @@ LOOK_S = 0.1  # seconds between two checks for messages from rank 0
 GRACE_S = 2.0  # seconds to wait after SIGTERM, so that rank 0, which gets it too, sees an interrupt and not a dead rank
 
 
-def follow(world: World, own: Callable[[Job], Program]) -> int:
+def follow(world: World, own: Callable[[WorldJob], Program]) -> int:
     """Run a rank other than 0, and return its exit status. The rank waits for the job as long as the store exists.
 
     Args:
@@ -86,7 +86,7 @@ def _report_failure(sentence: str) -> int:
     return 1
 
 
-def _start_work(job: Job, world: World, build_program: Callable[[Job], Program]) -> None:
+def _start_work(job: WorldJob, world: World, build_program: Callable[[WorldJob], Program]) -> None:
     store = store_of(world)
     line = StoreLine(store, world.rank, job, SnapshotSender(store, world.rank).send, following_flag(store))
     arguments = job, world.rank, line, store, build_program

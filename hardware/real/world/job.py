@@ -30,11 +30,11 @@ SENT = {field.name: field.type for field in fields(Program) if field.name not in
 HIDDEN = "#"  # the prefix of a hashed string; strings are hashed since they may be secrets
 ALIKE = "give all ranks the same command line, environment variables, YAML files and data"
 
-_PROGRAM = Decoder(*SENT.values())  # decodes `Job.rest`, and builds only the classes that these fields have
+_PROGRAM = Decoder(*SENT.values())  # decodes `WorldJob.rest`, and builds only the classes that these fields have
 
 
 @dataclass(frozen=True)
-class Job:
+class WorldJob:
     """The work that rank 0 gives to the other ranks.
 
     Args:
@@ -60,7 +60,7 @@ class Job:
     saves: bool
 
     @classmethod
-    def of(cls, crew: Crew, program: Program, clocks: list[str]) -> Job:
+    def of(cls, crew: Crew, program: Program, clocks: list[str]) -> WorldJob:
         """Return the job for a program whose data rank 0 has loaded."""
         return cls(
             crew=crew,

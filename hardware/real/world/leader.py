@@ -20,7 +20,7 @@ from hardware.real.workers.crew import Crew, as_failure
 from hardware.real.workers.messages import Failed, Finished, Measured, Message
 from hardware.real.workers.rank_place import say_failed
 from hardware.real.world.card import Card, own_card
-from hardware.real.world.job import Job
+from hardware.real.world.job import WorldJob
 from hardware.real.world.member import BEAT_S, StoreLine, work
 from hardware.real.world.outbox import HELD, request_hand_over
 from hardware.real.world.snapshots import LeadingFlag, SnapshotReceiver
@@ -91,7 +91,7 @@ class _Leader:
         self._store = store
         self._cards = cards
         self._num_ranks = crew.num_workers
-        self._job = Job.of(crew, program, [card.clock for card in cards])
+        self._job = WorldJob.of(crew, program, [card.clock for card in cards])
         self._monitor = monitor
         self._counters = StoreCounters(store)
         flag = LeadingFlag(store)

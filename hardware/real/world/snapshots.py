@@ -25,7 +25,7 @@ from hardware.real.control.pauses import PauseFlag
 from hardware.real.world.world_store import WorldStore
 from harness.core.contract.observation import Note, Observation
 from harness.core.serialization.codec import bytes_of
-from harness.core.serialization.spool import PREFIX, Packer, TensorFile, Unpacker
+from harness.core.serialization.spool import PREFIX, SnapshotPacker, TensorFile, Unpacker
 
 CHUNK_BYTES = 2**21  # smaller than the largest value that the store accepts
 CHUNKS_AHEAD = 8  # the most chunks that a rank sends before rank 0 has taken them
@@ -37,7 +37,7 @@ class SnapshotSender:
     def __init__(self, store: WorldStore, rank: int) -> None:
         self._store = store
         self._rank = rank
-        self._packer = Packer()
+        self._packer = SnapshotPacker()
 
     def send(self, observation: Observation) -> None:
         """Send a snapshot. The call waits for rank 0 only if the snapshot has many chunks."""

@@ -20,7 +20,7 @@ import torch.distributed as dist
 
 from hardware.real.workers.messages import Message
 from hardware.real.world.card import Card
-from hardware.real.world.job import Job
+from hardware.real.world.job import WorldJob
 from hardware.real.world.starts import agreed_start
 from hardware.real.world.world import LOOPBACK, World
 from harness.core.contract.observation import MeasuredNote, SentNote
@@ -38,7 +38,7 @@ FULL_UPDATES = 2**28  # the common counter is full at this many updates, a quart
 FULL_SAMPLES = 2**31  # or at this many samples; further updates and samples then have a counter each
 FIRST_WAIT_S, LONGEST_WAIT_S = 2e-4, 2e-2  # seconds between two attempts to take a lock
 
-MESSAGES = Decoder(Card, Job, Message, SentNote, MeasuredNote, Conclusion, Tally, TwinclockError)
+MESSAGES = Decoder(Card, WorldJob, Message, SentNote, MeasuredNote, Conclusion, Tally, TwinclockError)
 
 
 class WorldStore:

@@ -14,7 +14,7 @@ import torch
 from hardware.simulated.communication.exchange import OVER_NCCL, Exchange, Part, Post, Route
 from hardware.simulated.communication.gloo_threads import GlooThreads
 from hardware.simulated.communication.mailbox import Mailbox
-from hardware.simulated.communication.values import MADE_UP, Call, described, nbytes, unwatched
+from hardware.simulated.communication.values import MADE_UP, RankCall, described, nbytes, unwatched
 from harness.core.declarations.headers import get_expected_senders, get_watched_senders
 from harness.errors import WorkerFailed, describe_error
 
@@ -38,7 +38,7 @@ class Collective:
     description: str
     exchange: Exchange
     first: int
-    calls: dict[int, Call]
+    calls: dict[int, RankCall]
     sent_bytes: list[list[int]] | None = None
 
 
@@ -87,8 +87,8 @@ class Channel:
         self,
         number: int,
         rank: int,
-        call: Call,
-        combine: Callable[[Sequence[Call]], None],
+        call: RankCall,
+        combine: Callable[[Sequence[RankCall]], None],
         kind: str,
         payload_bytes: float,
         root: int,
@@ -156,7 +156,7 @@ class Channel:
             self._complete(collective, combine)
         return part
 
-    def _complete(self, collective: Collective, combine: Callable[[Sequence[Call]], None]) -> None:
+    def _complete(self, collective: Collective, combine: Callable[[Sequence[RankCall]], None]) -> None:
         """Compute the values for all ranks, and tell the exchange. The last rank to call a collective does this."""
         exchange = collective.exchange
         exchange.has_values = not any(call.is_fake for call in collective.calls.values())
@@ -167,7 +167,7 @@ class Channel:
                 collective.sent_bytes.append([nbytes(tensor) for tensor in collective.calls[sender].inputs])
         exchange.moved(self._fabric.engine.env.now)
 
-    def _combine(self, collective: Collective, combine: Callable[[Sequence[Call]], None]) -> None:
+    def _combine(self, collective: Collective, combine: Callable[[Sequence[RankCall]], None]) -> None:
         """Compute the results of a collective into the tensors of all ranks, at no cost in virtual time."""
         engine = self._fabric.engine
         calls = [collective.calls[rank] for rank in sorted(collective.calls)]

@@ -18,7 +18,7 @@ MADE_UP = "is_made_up"  # an attribute of tensors: whether they hold placeholder
 
 
 @dataclass(slots=True, eq=False)
-class Call:
+class RankCall:
     """One rank's call of a collective, with its tensors.
 
     Args:
@@ -61,7 +61,7 @@ class Call:
         """Return the input at an index, multiplied by the factor."""
         return self.inputs[place] if self.factor is None else self.inputs[place] * self.factor
 
-    def agrees(self, other: Call) -> bool:
+    def agrees(self, other: RankCall) -> bool:
         """Return whether both are the same call."""
         if self.operation != other.operation or len(self.matched) != len(other.matched):
             return False
@@ -142,7 +142,7 @@ def factor(op: ReduceOp) -> float | torch.Tensor | None:
     return cast(tuple, op.__getstate__())[1] if op.op == ReduceOp.PREMUL_SUM else None
 
 
-def all_reduce(calls: Sequence[Call], by: Reduction) -> None:
+def all_reduce(calls: Sequence[RankCall], by: Reduction) -> None:
     """Set every output to the reduction of the inputs with its index."""
     for index in range(len(calls[0].inputs)):
         reduced = _reduce_tensors([call.multiple(index) for call in calls], by)
@@ -150,7 +150,7 @@ def all_reduce(calls: Sequence[Call], by: Reduction) -> None:
             _fill([call.outputs[index]], [reduced])
 
 
-def all_reduce_sparse(calls: Sequence[Call]) -> None:
+def all_reduce_sparse(calls: Sequence[RankCall]) -> None:
     """Set every output to the sum of the inputs, with the indices of all of them."""
     total = calls[0].inputs[0].detach()
     for call in calls[1:]:
@@ -160,36 +160,36 @@ def all_reduce_sparse(calls: Sequence[Call]) -> None:
         call.outputs[0].copy_(total)  # other views, such as `data`, would keep their own indices
 
 
-def reduce(calls: Sequence[Call], by: Reduction, root: int) -> None:
+def reduce(calls: Sequence[RankCall], by: Reduction, root: int) -> None:
     """Set the root's outputs to the reductions."""
     _fill(calls[root].outputs, [_reduce_tensors([call.multiple(0) for call in calls], by)])
 
 
-def broadcast(calls: Sequence[Call], root: int) -> None:
+def broadcast(calls: Sequence[RankCall], root: int) -> None:
     """Set every output to the root's input."""
     for rank, call in enumerate(calls):
         if rank != root:
             _fill(call.outputs, calls[root].inputs)
 
 
-def all_gather(calls: Sequence[Call]) -> None:
+def all_gather(calls: Sequence[RankCall]) -> None:
     """Set the outputs of every rank to the first inputs of all ranks, then to their second inputs, and so on."""
     for call in calls:
         _fill(call.outputs, [other.inputs[index] for index in range(len(call.inputs)) for other in calls])
 
 
-def gather(calls: Sequence[Call], root: int) -> None:
+def gather(calls: Sequence[RankCall], root: int) -> None:
     """Set the root's i-th output to the input of rank i."""
     _fill(calls[root].outputs, [call.inputs[0] for call in calls])
 
 
-def scatter(calls: Sequence[Call], root: int) -> None:
+def scatter(calls: Sequence[RankCall], root: int) -> None:
     """Set the output of rank i to the root's i-th input."""
     for rank, call in enumerate(calls):
         _fill(call.outputs, [calls[root].inputs[rank]])
 
 
-def reduce_scatter(calls: Sequence[Call], by: Reduction) -> None:
+def reduce_scatter(calls: Sequence[RankCall], by: Reduction) -> None:
     """Set each output of rank i to the reduction of all ranks' i-th parts of the corresponding tensor."""
     for rank, call in enumerate(calls):
         reduced = []
@@ -198,7 +198,7 @@ def reduce_scatter(calls: Sequence[Call], by: Reduction) -> None:
         _fill(call.outputs, reduced)
 
 
-def all_to_all(calls: Sequence[Call]) -> None:
+def all_to_all(calls: Sequence[RankCall]) -> None:
     """Set the j-th output of rank i to the i-th input of rank j.
 
     Raises:
@@ -216,13 +216,13 @@ def all_to_all(calls: Sequence[Call]) -> None:
         _fill(call.outputs, [other.inputs[rank] for other in calls])
 
 
-def permute(calls: Sequence[Call]) -> None:
+def permute(calls: Sequence[RankCall]) -> None:
     """Set the output of each rank's target to its input."""
     for call, target in zip(calls, calls[0].targets or (), strict=True):
         _fill(calls[target].outputs, call.inputs)
 
 
-def nothing(calls: Sequence[Call]) -> None:
+def nothing(calls: Sequence[RankCall]) -> None:
     """Do nothing: a barrier moves no values."""
 
 

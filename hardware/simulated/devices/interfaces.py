@@ -18,7 +18,7 @@ import torch.distributed as dist
 
 from hardware.routes import Pairs
 from hardware.simulated.communication.exchange import Route
-from hardware.simulated.communication.values import Call
+from hardware.simulated.communication.values import RankCall
 from hardware.simulated.devices.futures import Outstanding
 from hardware.simulated.engine.activity import Signal
 
@@ -50,8 +50,8 @@ class AnyChannel[Made](Protocol):
         self,
         number: int,
         rank: int,
-        call: Call,
-        combine: Callable[[Sequence[Call]], None],
+        call: RankCall,
+        combine: Callable[[Sequence[RankCall]], None],
         kind: str,
         payload_bytes: float,
         root: int,

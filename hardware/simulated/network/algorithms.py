@@ -16,7 +16,7 @@ ROUND_BYTES = 128 << 10  # reading this much takes as long as a further round; a
 
 
 @dataclass(frozen=True)
-class Request:
+class PlanRequest:
     """The arguments from which the plan of a collective is made.
 
     Args:
@@ -64,7 +64,7 @@ def _plan_direct_all_reduce(ranks: int, payload_bytes: float) -> Plan:
     return plans.one_by_one(ranks, exchange_parts, exchange_parts)  # once to reduce them, and once to gather them
 
 
-Maker = Callable[[int, float, Request], Plan]  # takes the number of ranks p, the payload's bytes n, and the request
+Maker = Callable[[int, float, PlanRequest], Plan]  # takes the number of ranks p, the payload's bytes n, and the request
 
 ALGORITHMS: dict[str, dict[str, Maker]] = {
     "all_reduce": {

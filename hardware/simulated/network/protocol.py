@@ -9,7 +9,7 @@ import numpy as np
 
 from hardware.real.transport.choice import Transport
 from hardware.simulated.network import hierarchy, plans
-from hardware.simulated.network.algorithms import ALGORITHMS, Request
+from hardware.simulated.network.algorithms import ALGORITHMS, PlanRequest
 from hardware.simulated.network.measured import Timings
 from hardware.simulated.network.plans import Plan
 from harness.errors import UserError, require
@@ -61,7 +61,7 @@ class Protocol(Component, ABC):
 
         Args:
             kind: a key of `ALGORITHMS`.
-            hosts, payload_bytes, root: see `Request`.
+            hosts, payload_bytes, root: see `PlanRequest`.
             parts: the bytes from rank i to rank j of an all_to_all with unequal parts, shape (ranks, ranks), else None.
         """
         name = self.algorithms.get(kind) or self.choice(kind, hosts, payload_bytes)
@@ -69,7 +69,7 @@ class Protocol(Component, ABC):
             one_by_one = plans.unequal_all_to_all(parts)
             plan = plans.at_once(one_by_one) if name == "direct" else one_by_one
             return self.priced(plan, hosts, float(parts.sum(1).max()))
-        request = Request(hosts, payload_bytes, root, self.segment_bytes, self.segments, self.in_flight)
+        request = PlanRequest(hosts, payload_bytes, root, self.segment_bytes, self.segments, self.in_flight)
         return self.priced(ALGORITHMS[kind][name](len(hosts), payload_bytes, request), hosts, payload_bytes)
 
     def plan_across(

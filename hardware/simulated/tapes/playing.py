@@ -90,10 +90,10 @@ class RankPlayer:
         self._activity.now()
 
     def meet(self, channel: Channel, rank: int, described: tuple, *rest: Any) -> None:
-        """Call the next collective of a group. `described` holds the fields of its `Call`, and `rest` is passed on."""
+        """Call the next collective of a group. `described` has its `RankCall`'s fields, and `rest` is passed on."""
         operation, shapes, input_bytes, gives, targets = described
         inputs = [_make_tensor(Shape(torch.uint8, (size_bytes,))) for size_bytes in input_bytes]
-        call = values.Call(operation, list(map(_make_tensor, shapes)), inputs, gives=gives, targets=targets)
+        call = values.RankCall(operation, list(map(_make_tensor, shapes)), inputs, gives=gives, targets=targets)
         self._part = channel.meet(self._num_collectives[channel], rank, call, values.nothing, *rest)
         self._num_collectives[channel] += 1
 

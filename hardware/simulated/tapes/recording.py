@@ -17,7 +17,7 @@ from torch import nn
 
 from hardware.simulated.communication.channel import Channel
 from hardware.simulated.communication.exchange import Part
-from hardware.simulated.communication.values import Call, nbytes, unwatched
+from hardware.simulated.communication.values import RankCall, nbytes, unwatched
 from hardware.simulated.devices.streams import Stream, StreamDevice
 from hardware.simulated.execution.follower import Follower
 from hardware.simulated.execution.place import SimulatedPlace
@@ -252,7 +252,9 @@ class _Wait:
         writer.write_for_player("wait", writer.count_back(self.number), timeout_s, answer=get_sender(self.part))
 
 
-def _write_collective(writer: Writer, meet: Any, number: int, rank: int, call: Call, combine: Any, *rest: Any) -> Part:
+def _write_collective(
+    writer: Writer, meet: Any, number: int, rank: int, call: RankCall, combine: Any, *rest: Any
+) -> Part:
     matched = tuple(Shape(tensor.dtype, tuple(tensor.shape)) for tensor in call.matched)
     with unwatched(call.inputs):
         input_bytes = tuple(map(nbytes, call.inputs))

@@ -23,7 +23,7 @@ import torch.distributed as dist
 from hardware import python_groups
 from hardware.routes import Pairs, Routes, hand_batches_to_groups
 from hardware.simulated.communication import values
-from hardware.simulated.communication.values import Call, Reduction
+from hardware.simulated.communication.values import RankCall, Reduction
 from hardware.simulated.costs.gpu_meter import end_kernel
 from hardware.simulated.devices.device import ConnectionLost, ExchangeTimedOut
 from hardware.simulated.devices.interfaces import AnyChannel, AnyDevice
@@ -94,14 +94,14 @@ class SimulatedGroup(NamedGroup):
         if tensors[0].layout is not torch.strided:
             return self._all_reduce_sparse(tensors, values.reduction(opts.reduceOp))
         by, factor = self._read_reduction(opts.reduceOp, tensors)
-        call = Call(f"all_reduce({by.name})", matched=tensors, inputs=tensors, outputs=tensors, factor=factor)
+        call = RankCall(f"all_reduce({by.name})", matched=tensors, inputs=tensors, outputs=tensors, factor=factor)
         return self._meet(call, partial(values.all_reduce, by=by), "all_reduce", _count_bytes(tensors))
 
     def _all_reduce_sparse(self, tensors: list[Tensor], by: Reduction) -> dist.Work:
         """Sum sparse tensors as gloo does: every rank gathers all indices and values, and sums them."""
         arguments.check_sparse(by, tensors, self._library)
         coalesced = [tensors[0].coalesce().detach()]
-        call = Call(f"all_reduce({by.name}) of sparse", matched=tensors, inputs=coalesced, outputs=tensors)
+        call = RankCall(f"all_reduce({by.name}) of sparse", matched=tensors, inputs=coalesced, outputs=tensors)
         payload_bytes = values.nbytes(call.inputs[0]) * self._num_ranks
         return self._meet(call, values.all_reduce_sparse, "all_gather", payload_bytes, unequal=True, dense=False)
 
@@ -113,7 +113,7 @@ class SimulatedGroup(NamedGroup):
         """Copy the root's tensors to every rank."""
         root = self._read_root("broadcast", opts)
         is_root = self._my_rank == root
-        call = Call(f"broadcast(root {root})", matched=tensors, inputs=tensors, outputs=tensors, gives=is_root)
+        call = RankCall(f"broadcast(root {root})", matched=tensors, inputs=tensors, outputs=tensors, gives=is_root)
         return self._meet(call, partial(values.broadcast, root=root), "broadcast", _count_bytes(tensors), root)
 
     def reduce(self, tensors: list[Tensor], opts: Any) -> dist.Work:
@@ -122,7 +122,7 @@ class SimulatedGroup(NamedGroup):
         by, factor = self._read_reduction(opts.reduceOp, tensors)
         gives = self._my_rank != root  # whether another rank gets this rank's inputs
         operation = f"reduce({by.name}, root {root})"
-        call = Call(operation, matched=tensors, inputs=tensors, outputs=tensors, gives=gives, factor=factor)
+        call = RankCall(operation, matched=tensors, inputs=tensors, outputs=tensors, gives=gives, factor=factor)
         return self._meet(call, partial(values.reduce, by=by, root=root), "reduce", _count_bytes(tensors), root)
 
     def allgather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> dist.Work:
@@ -132,7 +132,7 @@ class SimulatedGroup(NamedGroup):
         arguments.check_equal("all_gather", [*inputs, *outputs[0]], self._library)
         if len({tensor.shape for tensor in outputs[0]}) == 1:
             return self._all_gather(outputs[0], inputs)
-        call = Call("all_gather", matched=outputs[0], inputs=inputs, outputs=outputs[0])
+        call = RankCall("all_gather", matched=outputs[0], inputs=inputs, outputs=outputs[0])
         return self._meet(call, values.all_gather, "all_gather", _count_bytes(outputs[0]), unequal=True)
 
     def allgather_coalesced(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> dist.Work:
@@ -156,7 +156,7 @@ class SimulatedGroup(NamedGroup):
         return self.all_gather_single_coalesced(outputs, inputs, opts)
 
     def _all_gather(self, outputs: list[Tensor], inputs: list[Tensor]) -> dist.Work:
-        call = Call("all_gather", matched=inputs, inputs=inputs, outputs=outputs)
+        call = RankCall("all_gather", matched=inputs, inputs=inputs, outputs=outputs)
         return self._meet(call, values.all_gather, "all_gather", _count_bytes(inputs) * self._num_ranks)
 
     def all_gather_single(self, output: Tensor, input: Tensor, opts: Any = None) -> dist.Work:
@@ -187,7 +187,7 @@ class SimulatedGroup(NamedGroup):
     ) -> dist.Work:
         by, factor = self._read_reduction(op, outputs)
         matched = inputs if shapes_differ else outputs  # the tensors whose shapes must be the same on all ranks
-        call = Call(f"reduce_scatter({by.name})", matched, inputs, outputs, factor=factor)
+        call = RankCall(f"reduce_scatter({by.name})", matched, inputs, outputs, factor=factor)
         combine = partial(values.reduce_scatter, by=by)
         if shapes_differ and self._channel.library != "gloo":  # gloo all-reduces all parts, whatever their sizes
             return self._meet(call, combine, "reduce_scatter", _count_bytes(inputs), unequal=True)
@@ -204,7 +204,9 @@ class SimulatedGroup(NamedGroup):
             arguments.check_list("gather", "its list", outputs[0], self._num_ranks)
             arguments.check_shapes("gather", outputs[0], inputs[0])
         results = outputs[0] if outputs else ()  # only the root has outputs
-        call = Call(f"gather(root {root})", matched=inputs, inputs=inputs, outputs=results, gives=self._my_rank != root)
+        call = RankCall(
+            f"gather(root {root})", matched=inputs, inputs=inputs, outputs=results, gives=self._my_rank != root
+        )
         payload_bytes = _count_bytes(inputs) * self._num_ranks
         return self._meet(call, partial(values.gather, root=root), "gather", payload_bytes, root)
 
@@ -219,7 +221,7 @@ class SimulatedGroup(NamedGroup):
         if self._my_rank == root:
             arguments.check_list("scatter", "its list", inputs[0], self._num_ranks)
             arguments.check_shapes("scatter", inputs[0], outputs[0])
-        call = Call(f"scatter(root {root})", matched=outputs, inputs=inputs[0] if inputs else (), outputs=outputs)
+        call = RankCall(f"scatter(root {root})", matched=outputs, inputs=inputs[0] if inputs else (), outputs=outputs)
         payload_bytes = _count_bytes(outputs) * self._num_ranks
         return self._meet(call, partial(values.scatter, root=root), "scatter", payload_bytes, root)
 
@@ -240,7 +242,7 @@ class SimulatedGroup(NamedGroup):
         if not (output_sizes or input_sizes):
             arguments.check_fit("all_to_all_single", input, output)
             parts = self._split_evenly(input)
-            call = Call("all_to_all", matched=parts, inputs=parts, outputs=self._split_evenly(output))
+            call = RankCall("all_to_all", matched=parts, inputs=parts, outputs=self._split_evenly(output))
             return self._meet(call, values.all_to_all, "all_to_all", _count_bytes(parts))
         output_parts = self._split_rows(output, output_sizes)
         return self._all_to_all("all_to_all_single", output_parts, self._split_rows(input, input_sizes))
@@ -248,18 +250,18 @@ class SimulatedGroup(NamedGroup):
     def permute(self, output: Tensor, input: Tensor, targets: tuple[int, ...]) -> dist.Work:
         """Give rank `targets[i]` the tensor of rank i; see harness/core/declarations/permutations.py."""
         operation = f"all_to_all to ranks {list(targets)}"
-        call = Call(operation, matched=[input], inputs=[input], outputs=[output], targets=targets)
+        call = RankCall(operation, matched=[input], inputs=[input], outputs=[output], targets=targets)
         return self._meet(call, values.permute, "all_to_all", _count_bytes([input]))
 
     def _all_to_all(self, name: str, outputs: list[Tensor], inputs: list[Tensor]) -> dist.Work:
         arguments.check_fit(name, inputs[self._my_rank], outputs[self._my_rank])
         operation = f"{name} of {inputs[0].dtype} in parts".replace("torch.", "")
-        call = Call(operation, inputs=inputs, outputs=outputs)
+        call = RankCall(operation, inputs=inputs, outputs=outputs)
         return self._meet(call, values.all_to_all, "all_to_all", _count_bytes(inputs), unequal=True)
 
     def barrier(self, opts: Any = None) -> dist.Work:
         """Let every rank wait for all others."""
-        return self._meet(Call("barrier"), values.nothing, "barrier", 0.0, blocks=True)
+        return self._meet(RankCall("barrier"), values.nothing, "barrier", 0.0, blocks=True)
 
     def monitored_barrier(self, timeout: timedelta | None = None, wait_all_ranks: bool = False) -> None:
         """Run a barrier on the hosts, without waiting for their devices, and report the ranks that do not arrive.
@@ -275,7 +277,7 @@ class SimulatedGroup(NamedGroup):
         timeout_s = self._timeout_s if timeout is None else timeout.total_seconds()
         number = self._calls
         self._calls += 1
-        call = Call("monitored_barrier")
+        call = RankCall("monitored_barrier")
         # A barrier has no payload, no root and no unequal parts.
         part = self._channel.meet(number, self._my_rank, call, values.nothing, "barrier", 0.0, 0, False)
         try:
@@ -307,8 +309,8 @@ class SimulatedGroup(NamedGroup):
 
     def _meet(
         self,
-        call: Call,
-        combine: Callable[[Sequence[Call]], None],
+        call: RankCall,
+        combine: Callable[[Sequence[RankCall]], None],
         kind: str,
         payload_bytes: float,
         root: int = 0,

@@ -15,7 +15,7 @@ from typing import Any, override
 import torch
 import torch.distributed as dist
 
-from hardware.simulated.communication.values import Call, unwatched
+from hardware.simulated.communication.values import RankCall, unwatched
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.engine.engine import Engine
 from harness.errors import WorkerFailed
@@ -25,7 +25,7 @@ _active: ContextVar[UntimedCollectives | None] = ContextVar("untimed collectives
 
 @dataclass
 class _Meeting:
-    calls: dict[int, Call] = field(default_factory=dict)  # by the rank in the group
+    calls: dict[int, RankCall] = field(default_factory=dict)  # by the rank in the group
     ended: Signal = field(default_factory=Signal)
 
 
@@ -46,7 +46,7 @@ class UntimedCollectives:
             _active.reset(token)
 
     def meet(
-        self, group: Any, rank: int, num_ranks: int, call: Call, combine: Callable[[Sequence[Call]], None]
+        self, group: Any, rank: int, num_ranks: int, call: RankCall, combine: Callable[[Sequence[RankCall]], None]
     ) -> dist.Work:
         """Wait until all ranks of a group have made this call, and copy the values. Fake tensors have none."""
         if call.is_fake:
@@ -65,7 +65,7 @@ class UntimedCollectives:
             self._engine.happen(meeting.ended)
         return _EndedWork(call.outputs)
 
-    def _copy_values(self, calls: Sequence[Call], combine: Callable[[Sequence[Call]], None]) -> None:
+    def _copy_values(self, calls: Sequence[RankCall], combine: Callable[[Sequence[RankCall]], None]) -> None:
         tensors: list[torch.Tensor] = []
         for call in calls:
             tensors += [*call.inputs, *call.outputs]

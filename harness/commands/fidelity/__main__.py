@@ -56,7 +56,7 @@ def _run_suite(suite: Suite, begin_s: float) -> None:
         if result.is_prediction:
             error = result.error("stored")
             case = result.case
-            cases.append(accuracy.Case(case.algorithm, case.problem, result.num_workers, error, result.spread))
+            cases.append(accuracy.TwinCase(case.algorithm, case.problem, result.num_workers, error, result.spread))
     accuracy.keep(cases)
 
 

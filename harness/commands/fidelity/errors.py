@@ -13,7 +13,7 @@ from harness.records.accuracy import AGREES, signed
 from harness.records.metrics import Summary
 
 if TYPE_CHECKING:
-    from harness.commands.fidelity.suites import Case
+    from harness.commands.fidelity.suites import SuiteCase
 
 EPOCH = "perf/time_per_epoch_s"
 CALIBRATIONS = {  # the two predictions of each case (see measuring.py), with their descriptions
@@ -24,7 +24,7 @@ _HEADINGS = {"stored": "error, twin", "meanwhile": "error, prices alone"}  # the
 
 
 @dataclass(frozen=True)
-class Result:
+class CaseRuns:
     """The runs of a case.
 
     Args:
@@ -32,7 +32,7 @@ class Result:
         simulated: the summary of its simulated run, by the keys of `CALIBRATIONS`.
     """
 
-    case: Case
+    case: SuiteCase
     num_workers: int
     real: Sequence[Summary]
     simulated: Mapping[str, Summary]
@@ -57,7 +57,7 @@ class Result:
         return self.simulated[calibration][EPOCH] / self.real_s - 1
 
 
-def table(results: Sequence[Result]) -> Iterator[str]:
+def table(results: Sequence[CaseRuns]) -> Iterator[str]:
     """Yield the lines of a table in Markdown, with a row for each case."""
     rows = [["algorithm", "problem", "workers", "real epoch, ms", "spread", *_HEADINGS.values()]]
     for result in results:
@@ -70,14 +70,14 @@ def table(results: Sequence[Result]) -> Iterator[str]:
         yield f"| {' | '.join(map(str.ljust, row, widths, strict=True))} |"
 
 
-def _judge_error(result: Result, calibration: str) -> str:
+def _judge_error(result: CaseRuns, calibration: str) -> str:
     if not result.is_prediction:
         return "a measurement" if calibration == "stored" else ""
     error = result.error(calibration)
     return f"{round(100 * error):+}%" + (f" {AGREES}" if abs(error) <= result.spread else "")
 
 
-def summary(results: Sequence[Result]) -> Iterator[str]:
+def summary(results: Sequence[CaseRuns]) -> Iterator[str]:
     """Yield the errors of all cases, of the cases that resemble the calibration's loops, and of the other cases."""
     spread = median(result.spread for result in results)
     yield f"real times are medians of {len(results[0].real)} runs, half of which usually lie within {spread:.0%}"
@@ -96,16 +96,16 @@ def summary(results: Sequence[Result]) -> Iterator[str]:
         yield from _describe_rankings(results, calibration)
 
 
-def _describe_errors(results: Sequence[Result], calibration: str) -> str:
+def _describe_errors(results: Sequence[CaseRuns], calibration: str) -> str:
     median_error = median(abs(result.error(calibration)) for result in results)
     worst = max(results, key=lambda result: abs(result.error(calibration)))
     name = f"{worst.case.algorithm}, {worst.case.detail}"
     return f"median error {median_error:.1%}, worst {signed(worst.error(calibration))} ({name})"
 
 
-def _describe_rankings(results: Sequence[Result], calibration: str) -> Iterator[str]:
+def _describe_rankings(results: Sequence[CaseRuns], calibration: str) -> Iterator[str]:
     """Yield for each problem how well the simulator ranks the algorithms, and how much time its first choice loses."""
-    by_detail = defaultdict[str, list[Result]](list)
+    by_detail = defaultdict[str, list[CaseRuns]](list)
     for result in results:
         by_detail[result.case.detail].append(result)
     for detail, group in by_detail.items():

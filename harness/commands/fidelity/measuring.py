@@ -18,8 +18,8 @@ from rich.console import Console
 from hardware.real.transport.choice import find_default_transport
 from harness.calibration import everything, parts
 from harness.calibration.in_use import open_calibration, prepare_calibration
-from harness.commands.fidelity.errors import Result
-from harness.commands.fidelity.suites import Case, Suite
+from harness.commands.fidelity.errors import CaseRuns
+from harness.commands.fidelity.suites import Suite, SuiteCase
 from harness.records import stored_calibration
 from harness.records.accuracy import TWIN
 from harness.records.metrics import Summary
@@ -43,7 +43,7 @@ class Runs:
         transport: the value of `hardware.transport`, unless the case has its own.
     """
 
-    def __init__(self, case: Case, hardware: str, folder: Path, number: int, transport: str = "auto") -> None:
+    def __init__(self, case: SuiteCase, hardware: str, folder: Path, number: int, transport: str = "auto") -> None:
         fixed = f"hardware={hardware}", "tracking=files", f"runs_dir={folder}"
         config = composed([f"hardware.transport={transport}", *case.overrides(), *fixed], as_hydra=True)
         setup, self._notices = check_setup(build_setup(config))
@@ -64,7 +64,7 @@ class Runs:
         return outcome.summary
 
 
-def measure(suite: Suite, folder: Path, progress: Progress, begin_s: float) -> list[Result]:
+def measure(suite: Suite, folder: Path, progress: Progress, begin_s: float) -> list[CaseRuns]:
     """Run a suite, and write the runs to the subfolders `real`, `stored` and `meanwhile` of `folder`.
 
     Args:
@@ -90,12 +90,12 @@ def measure(suite: Suite, folder: Path, progress: Progress, begin_s: float) -> l
         meanwhile = _predict_cases(suite.cases, folder / "meanwhile", transport, progress)
     rows = zip(suite.cases, real, stored, meanwhile, strict=True)
     return [
-        Result(case, runs.setup.num_workers, runs.summaries, {"stored": twin, "meanwhile": priced})
+        CaseRuns(case, runs.setup.num_workers, runs.summaries, {"stored": twin, "meanwhile": priced})
         for case, runs, twin, priced in rows
     ]
 
 
-def _predict_cases(cases: Sequence[Case], folder: Path, transport: str, progress: Progress) -> list[Summary]:
+def _predict_cases(cases: Sequence[SuiteCase], folder: Path, transport: str, progress: Progress) -> list[Summary]:
     summaries = []
     with progress.phase(f"predicting ({folder.name})", len(cases), of="cases", rate="") as update:
         update(0)

@@ -14,7 +14,7 @@ CALIBRATED = ("sgd", "all_reduce", "ddp", "fsdp", "pipeline", "model_parallel")
 
 
 @dataclass(frozen=True)
-class Case:
+class SuiteCase:
     """The settings of a run, without the hardware.
 
     Args:
@@ -56,7 +56,7 @@ class Suite:
         limit_s: the time limit of the whole command; `least_runs` runs are done even if they take longer.
     """
 
-    cases: Sequence[Case]
+    cases: Sequence[SuiteCase]
     least_runs: int
     most_runs: int
     limit_s: float
@@ -69,12 +69,12 @@ class Suite:
         """
         overrides = OverridesParser.create().parse_overrides(list(map(quoted, settings)))
         (jobs,) = BasicSweeper.split_arguments(overrides, max_batch_size=None)  # every combination, in one batch
-        cases: list[Case] = []
+        cases: list[SuiteCase] = []
         for job in jobs:
             cases += self._choose_cases(job)
         return replace(self, cases=list(dict.fromkeys(cases)))
 
-    def _choose_cases(self, settings: Sequence[str]) -> list[Case]:
+    def _choose_cases(self, settings: Sequence[str]) -> list[SuiteCase]:
         """Return the cases for one value of each setting. `algorithm` chooses among them, and the rest change them."""
         pairs = [setting.partition("=") for setting in settings]
         values = {key: value for key, _, value in pairs}
@@ -87,7 +87,7 @@ class Suite:
         if name := values.get("algorithm"):
             in_suite = [case for case in cases if case.algorithm == name]
             in_full_suite = [case for case in EVERY_ALGORITHM if case.algorithm == name]
-            cases = in_suite or in_full_suite or [Case(name)]
+            cases = in_suite or in_full_suite or [SuiteCase(name)]
         with_settings = [replace(case, settings=(*case.settings, *others)) for case in cases]
         return [replace(case, problem=values.get("problem", case.problem)) for case in with_settings]
 
@@ -104,23 +104,23 @@ _EPOCHS = {  # each algorithm's budget on digits_mlp
     **{"fsdp_plain": 3, "model_parallel": 3, "fsdp": 2, "pipeline": 1},
 }
 EVERY_ALGORITHM = [
-    Case("all_reduce", settings=(SPEEDUP,)),
-    *(Case(name, epochs) for name, epochs in _EPOCHS.items()),
-    Case("hogwild", epochs=5, problem=ROWS, settings=(SPEEDUP,)),
-    *(Case(name, epochs=5, problem=ROWS) for name in ("sgd", "svrg", "coordinate_descent")),
-    Case("sgld", epochs=2, problem=ROWS),
-    Case("dual_coordinate_descent", epochs=5, problem=ROWS, settings=("problem.l2=1e-4",)),
+    SuiteCase("all_reduce", settings=(SPEEDUP,)),
+    *(SuiteCase(name, epochs) for name, epochs in _EPOCHS.items()),
+    SuiteCase("hogwild", epochs=5, problem=ROWS, settings=(SPEEDUP,)),
+    *(SuiteCase(name, epochs=5, problem=ROWS) for name in ("sgd", "svrg", "coordinate_descent")),
+    SuiteCase("sgld", epochs=2, problem=ROWS),
+    SuiteCase("dual_coordinate_descent", epochs=5, problem=ROWS, settings=("problem.l2=1e-4",)),
 ]
 OTHER_SIZES = [
-    Case("all_reduce", epochs=5, settings=("hardware.num_workers=1",)),
-    Case("hogwild", epochs=1, settings=("algorithm.batch_size=1",)),
-    *(Case(name, epochs=3, settings=(WIDE,)) for name in ("all_reduce", "local_sgd", "gossip")),
-    *(Case(name, epochs=1, settings=(WIDE,)) for name in ("fsdp", "parameter_server")),
-    Case("all_reduce", epochs=5, problem="cnn"),
-    Case("all_reduce", epochs=0.5, problem="transformer"),
+    SuiteCase("all_reduce", epochs=5, settings=("hardware.num_workers=1",)),
+    SuiteCase("hogwild", epochs=1, settings=("algorithm.batch_size=1",)),
+    *(SuiteCase(name, epochs=3, settings=(WIDE,)) for name in ("all_reduce", "local_sgd", "gossip")),
+    *(SuiteCase(name, epochs=1, settings=(WIDE,)) for name in ("fsdp", "parameter_server")),
+    SuiteCase("all_reduce", epochs=5, problem="cnn"),
+    SuiteCase("all_reduce", epochs=0.5, problem="transformer"),
 ]
 _QUICK_EPOCHS = {"all_reduce": 5, "ddp": 5, "local_sgd": 5, "gossip": 5, "ad_psgd": 5, "parameter_server": 3, "fsdp": 1}
-_QUICK_CASES = [*(Case(name, epochs) for name, epochs in _QUICK_EPOCHS.items()), Case("pipeline", epochs=0.5)]
+_QUICK_CASES = [*(SuiteCase(name, epochs) for name, epochs in _QUICK_EPOCHS.items()), SuiteCase("pipeline", epochs=0.5)]
 SUITES = {
     "quick": Suite(_QUICK_CASES, least_runs=3, most_runs=10, limit_s=180.0),
     "full": Suite(EVERY_ALGORITHM + OTHER_SIZES, least_runs=10, most_runs=40, limit_s=1200.0),

@@ -28,7 +28,7 @@ _SWITCHES = {"-h", "--help", "--fake", *_TORCHRUN_SWITCHES}  # the flags that ta
 _COUNTS = re.compile(r"--(num-workers|nproc[-_]per[-_]node)\b")  # the flags that set the number of ranks
 
 
-class Layout(NamedTuple):
+class RankCounts(NamedTuple):
     """The numbers of ranks and nodes of a run. A number that the command line leaves open is None."""
 
     num_ranks: int | None = None
@@ -127,8 +127,8 @@ def _check_arguments(parsed: argparse.Namespace, overrides: Sequence[str]) -> No
     require(parsed.steps is None or parsed.steps >= 2, "--steps", rule, parsed.steps)
 
 
-def _list_layouts(parsed: argparse.Namespace, overrides: Sequence[str]) -> list[Layout]:
-    """Return a `Layout` for each size that --num-workers, or else --nnodes and --nproc-per-node, ask for."""
+def _list_layouts(parsed: argparse.Namespace, overrides: Sequence[str]) -> list[RankCounts]:
+    """Return a `RankCounts` for each size that --num-workers, or else --nnodes and --nproc-per-node, ask for."""
     counts = {"--num-workers": parsed.num_workers, "--nproc-per-node": parsed.nproc_per_node, "--nnodes": parsed.nnodes}
     count_flags = [flag for flag, value in counts.items() if value is not None]
     is_overridden = any(override.lstrip("+").startswith("hardware.num_workers=") for override in overrides)
@@ -140,15 +140,15 @@ def _list_layouts(parsed: argparse.Namespace, overrides: Sequence[str]) -> list[
             raise UserError(f"--num-workers and {count_flags[1]} both set the number of ranks: {fix}")
         rank_counts = _parse_numbers("--num-workers", parsed.num_workers)
         if parsed.standalone:
-            return [Layout(num_ranks, num_nodes=1, ranks_per_node=num_ranks) for num_ranks in rank_counts]
-        return [Layout(num_ranks) for num_ranks in rank_counts]
+            return [RankCounts(num_ranks, num_nodes=1, ranks_per_node=num_ranks) for num_ranks in rank_counts]
+        return [RankCounts(num_ranks) for num_ranks in rank_counts]
     if is_overridden or not (count_flags or parsed.standalone):
-        return [Layout()]  # the hardware's settings decide
+        return [RankCounts()]  # the hardware's settings decide
     nodes = _parse_numbers("--nnodes", re.sub(r"(?<![^,])\d+:", "", parsed.nnodes or "1"))  # MIN:MAX counts as MAX
     if parsed.nproc_per_node in ("auto", "gpu", "cpu"):
-        return [Layout(num_nodes=num_nodes, ranks_per_node="auto") for num_nodes in nodes]
+        return [RankCounts(num_nodes=num_nodes, ranks_per_node="auto") for num_nodes in nodes]
     sizes = product(nodes, _parse_numbers("--nproc-per-node", parsed.nproc_per_node or "1"))
-    return sorted(Layout(num_nodes * per_node, num_nodes, per_node) for num_nodes, per_node in sizes)
+    return sorted(RankCounts(num_nodes * per_node, num_nodes, per_node) for num_nodes, per_node in sizes)
 
 
 def _parse_log_ranks(parsed: argparse.Namespace) -> str:

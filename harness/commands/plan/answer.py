@@ -7,7 +7,7 @@ from functools import cached_property
 from typing import Any
 
 from harness.commands.plan.preference import SLOWER_NETWORK, TIGHT, preferred
-from harness.commands.plan.question import AXES, Question
+from harness.commands.plan.question import AXES, PlanQuestion
 from harness.commands.plan.search import MOST_GPUS, Found
 from harness.commands.plan.simulation import KINDS, Prediction, describe_eager_step
 from harness.commands.plan.weights import experts_of
@@ -24,7 +24,7 @@ _REASONS = 3  # the most reasons that are printed for layouts that were refused
 _LEFT = ("", "sharding", "checkpointing", "bottleneck")  # the columns of words, which are aligned left
 
 
-def title(question: Question) -> str:
+def title(question: PlanQuestion) -> str:
     """Return the question in one line."""
     setup = question.setup
     hardware = question.hardware
@@ -56,7 +56,7 @@ class Answer:
         price: the price of one GPU hour; None if unknown.
     """
 
-    question: Question
+    question: PlanQuestion
     found: Found
     top: int
     tokens: float | None = None
@@ -66,7 +66,7 @@ class Answer:
         """Return the layouts that fit, the best first."""
         return [self.entry(prediction) for prediction in self.found.fitting]
 
-    def entry(self, found: Prediction, question: Question | None = None) -> dict[str, Any]:
+    def entry(self, found: Prediction, question: PlanQuestion | None = None) -> dict[str, Any]:
         """Return all figures of a layout, as `--json` writes them. A figure that is unknown is None.
 
         Weights and gradients are what a GPU holds after the last backward pass. Master weights count as the

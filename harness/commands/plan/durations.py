@@ -4,7 +4,7 @@ import math
 from typing import Any, NamedTuple
 
 from hardware.simulated.network.measured import interpolate_timings, select_timings
-from harness.commands.plan.layouts import Layout
+from harness.commands.plan.layouts import Candidate
 from harness.commands.plan.memory import expert_replicas, local, shard
 from harness.commands.plan.model import Model
 from harness.commands.plan.weights import Count, experts_of
@@ -18,7 +18,7 @@ class _Links(NamedTuple):
     per_host: int
 
 
-def step_s(model: Model, hardware: Any, layout: Layout, slowdown: float = 1.0) -> float:
+def step_s(model: Model, hardware: Any, layout: Candidate, slowdown: float = 1.0) -> float:
     """Return the seconds of a step on a `Simulated` cluster, with links between hosts `slowdown` times slower."""
     network = _find_links(hardware, layout, "all_gather", slowdown)
     ranks = model.fullest_ranks(layout.pipeline, layout.stages)
@@ -54,7 +54,7 @@ def step_s(model: Model, hardware: Any, layout: Layout, slowdown: float = 1.0) -
     return (layout.micro_batches + (layout.pipeline - 1) / layout.stages) * pass_s + exchange_s + update_s + 1e-9
 
 
-def _overlapped_s(model: Model, hardware: Any, layout: Layout, all_reduce_s: float, pass_s: float) -> float:
+def _overlapped_s(model: Model, hardware: Any, layout: Candidate, all_reduce_s: float, pass_s: float) -> float:
     """Return the seconds of the gradients' all-reduce that overlap the last backward pass, which is 2/3 of a pass."""
     may_overlap = layout.pipeline == layout.context == layout.expert == 1
     if not (may_overlap and getattr(model.question.algorithm, "overlap_gradients", False)):
@@ -62,7 +62,7 @@ def _overlapped_s(model: Model, hardware: Any, layout: Layout, all_reduce_s: flo
     return min((1 - getattr(hardware.protocol, "device_share", 0.0)) * all_reduce_s, 2 / 3 * pass_s)
 
 
-def _in_layers_s(model: Model, network: _Links, layout: Layout) -> float:
+def _in_layers_s(model: Model, network: _Links, layout: Candidate) -> float:
     """Return the seconds of the collectives in all layers of a pass, for each byte of a GPU's hidden states."""
     experts = experts_of(model.question.setup.problem)
     passes = 3 if layout.checkpointing else 2  # forward, backward, and any recomputation
@@ -86,14 +86,14 @@ def _count_reached(places: int, choices: int) -> float:
     return places * (1 - (1 - 1 / places) ** choices)
 
 
-def _replica_exchange_s(network: _Links, layout: Layout, trainable: Count) -> float:
+def _replica_exchange_s(network: _Links, layout: Candidate, trainable: Count) -> float:
     """Return the seconds in which a GPU gathers or scatters one byte for each of its trainable parameters."""
     dense, of_experts = local(trainable, layout)
     dense_s = dense * _all_gather_s(network, layout.replicas, layout.tensor)
     return dense_s + of_experts * _all_gather_s(network, expert_replicas(layout), layout.expert)
 
 
-def _sending_s(network: _Links, layout: Layout, size_bytes: float) -> float:
+def _sending_s(network: _Links, layout: Candidate, size_bytes: float) -> float:
     """Return the seconds in which a pipeline's slowest link carries a micro-batch's activations of this size."""
     if (ranks := layout.pipeline) == 1:
         return 0.0
@@ -115,7 +115,7 @@ def _all_to_all_s(network: _Links, size: int, stride: int) -> float:
     return max((near - 1) / inside, (size - near) / outside) / size
 
 
-def _find_links(hardware: Any, layout: Layout, kind: str, slowdown: float) -> _Links:
+def _find_links(hardware: Any, layout: Candidate, kind: str, slowdown: float) -> _Links:
     """Return the rates for a kind of collective among a layout's replicas. Measured rates replace the network's."""
     network = hardware.network
     outside = getattr(network, "bandwidth_bytes_per_s", math.inf)

@@ -6,9 +6,9 @@ tensor. It replays the later passes, at a cost for each collective, which is muc
 
 import math
 
-from harness.commands.plan.layouts import Layout
+from harness.commands.plan.layouts import Candidate
 from harness.commands.plan.model import Model
-from harness.commands.plan.question import Question
+from harness.commands.plan.question import PlanQuestion
 from harness.commands.plan.weights import experts_of
 
 _BUDGET = 60.0  # the effort of a search for `_TOP` layouts on up to `_GPUS` GPUs
@@ -23,12 +23,12 @@ _COLLECTIVE_ALONE = 0.0001  # the effort for any collective, even if it has its 
 _RUN_PASSES = 3  # the passes that are not replayed: the first of each of the two steps, and one that is recorded
 
 
-def budget(question: Question, top: int) -> float:
+def budget(question: PlanQuestion, top: int) -> float:
     """Return the effort that a search for the `top` best layouts may spend. It grows with the root of the GPU count."""
     return _BUDGET * max(1.0, top / _TOP) * math.sqrt(max(1.0, question.gpus / _GPUS))
 
 
-def effort(model: Model, layout: Layout) -> float:
+def effort(model: Model, layout: Candidate) -> float:
     """Return the effort of predicting a layout."""
     per_host = getattr(model.question.hardware.network, "devices_per_host", 1)
     passes = 2 * layout.micro_batches  # a prediction simulates two steps

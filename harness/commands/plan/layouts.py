@@ -13,7 +13,7 @@ from typing import Any, Literal
 
 from algorithms.parts.pipeline.schedules import Interleaved
 from algorithms.parts.pipeline.stages import most_stages
-from harness.commands.plan.question import AXES, Question
+from harness.commands.plan.question import AXES, PlanQuestion
 from harness.commands.plan.weights import experts_of
 from harness.records.secret_values import hide_arguments
 from harness.runner.setup import Setup
@@ -27,7 +27,7 @@ _MOST_TENSOR = 8  # the largest tensor degree on a network without devices_per_h
 
 
 @dataclass(frozen=True)
-class Layout:
+class Candidate:
     """One layout.
 
     Args:
@@ -58,7 +58,7 @@ class Layout:
         """The number of GPUs."""
         return self.replicas * self.tensor * self.pipeline
 
-    def setup(self, question: Question) -> Setup:
+    def setup(self, question: PlanQuestion) -> Setup:
         """Return the run that `command` composes."""
         setup = question.setup
         algorithm = question.algorithm
@@ -68,7 +68,7 @@ class Layout:
         budget = replace(setup.settings.budget, epochs=self._compute_epochs(question))
         return replace(setup, algorithm=algorithm, settings=replace(setup.settings, budget=budget))
 
-    def command(self, question: Question) -> str:
+    def command(self, question: PlanQuestion) -> str:
         """Return the command that predicts this layout."""
         mesh = question.algorithm.mesh
         degrees = {}  # the command always names tensor and pipeline, and other axes only where they differ
@@ -101,14 +101,14 @@ class Layout:
             "distributed_optimizer": self.sharding == "optimizer",
         }
 
-    def _interleaves(self, question: Question) -> bool:
+    def _interleaves(self, question: PlanQuestion) -> bool:
         return self.stages > 1 and question.searches("pipeline_schedule")
 
-    def _compute_epochs(self, question: Question) -> float:
+    def _compute_epochs(self, question: PlanQuestion) -> float:
         return _STEPS * self.data * self.micro_batch * self.micro_batches / question.setup.problem.num_samples
 
 
-def layouts(question: Question) -> Iterator[Layout]:
+def layouts(question: PlanQuestion) -> Iterator[Candidate]:
     """Yield the layouts that divide the GPUs and the global batch evenly, and keep the settings that are fixed."""
     kinds = CHECKPOINTING if question.searches("checkpointing") else [question.algorithm.checkpointing]
     for data, tensor, pipeline, context, expert in _list_meshes(question):
@@ -119,10 +119,10 @@ def layouts(question: Question) -> Iterator[Layout]:
                 continue
             stage_counts = _list_stage_counts(question, pipeline, samples // size)
             for sharding, kind, stages in product(shardings, kinds, stage_counts):
-                yield Layout(data, tensor, pipeline, size, samples // size, sharding, kind, stages, context, expert)
+                yield Candidate(data, tensor, pipeline, size, samples // size, sharding, kind, stages, context, expert)
 
 
-def _list_meshes(question: Question) -> Iterator[tuple[int, int, int, int, int]]:
+def _list_meshes(question: PlanQuestion) -> Iterator[tuple[int, int, int, int, int]]:
     """Yield the degrees of data, tensor, pipeline, context and expert parallelism."""
     gpus = question.gpus
     problem = question.setup.problem
@@ -139,17 +139,17 @@ def _list_meshes(question: Question) -> Iterator[tuple[int, int, int, int, int]]
             yield data, tensor, pipeline, context, expert
 
 
-def _degrees(question: Question, axis: str, searched: list[int]) -> list[int]:
+def _degrees(question: PlanQuestion, axis: str, searched: list[int]) -> list[int]:
     """Return the degrees to try on an axis: `searched`, unless the user or the preset has fixed the degree."""
     degree = getattr(question.algorithm.mesh, axis)
     return searched if degree is None or question.searches(f"mesh.{axis}") else [degree]
 
 
-def _most_stages(question: Question) -> int:
+def _most_stages(question: PlanQuestion) -> int:
     return max(1, most_stages(question.setup.problem))
 
 
-def _splits_needlessly(question: Question, context: int, micro_batch: int) -> bool:
+def _splits_needlessly(question: PlanQuestion, context: int, micro_batch: int) -> bool:
     """Return whether more replicas with smaller micro-batches give a GPU as many tokens, with less communication."""
     may_change = question.searches("mesh.context") and question.searches("mesh.data") and not question.micro_batch
     return may_change and math.gcd(context, micro_batch) > 1  # a common factor can move from both to the data axis
@@ -178,7 +178,7 @@ def _list_micro_batch_sizes(samples: int) -> list[int]:
     return sizes
 
 
-def _list_shardings(question: Question, replicas: int) -> list[Sharding]:
+def _list_shardings(question: PlanQuestion, replicas: int) -> list[Sharding]:
     """Return the shardings that the switches `shard_data` and `distributed_optimizer` allow, searched or fixed."""
     if replicas == 1:
         return ["none"]
@@ -190,11 +190,11 @@ def _list_shardings(question: Question, replicas: int) -> list[Sharding]:
     return [*shardings, "full"] if True in shard_data else shardings
 
 
-def _list_switch_values(question: Question, name: str) -> list[bool]:
+def _list_switch_values(question: PlanQuestion, name: str) -> list[bool]:
     return [True, False] if question.searches(name) else [getattr(question.algorithm, name)]
 
 
-def _list_stage_counts(question: Question, pipeline: int, micro_batches: int) -> list[int]:
+def _list_stage_counts(question: PlanQuestion, pipeline: int, micro_batches: int) -> list[int]:
     if pipeline == 1:
         return [1]
     if not question.searches("pipeline_schedule"):

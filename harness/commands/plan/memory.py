@@ -6,8 +6,8 @@ from typing import NamedTuple
 from algorithms.parts.parallelize.settings import choose_sequence_parallel
 from algorithms.parts.pipeline.schedules import GPipe
 from algorithms.parts.split_models.mesh import MeshSizes
-from harness.commands.plan.layouts import Layout
-from harness.commands.plan.model import Model, Rank
+from harness.commands.plan.layouts import Candidate
+from harness.commands.plan.model import Model, PipelineRank
 from harness.commands.plan.weights import Count
 
 _REPLICATED = 4  # hidden states of a block that only sequence parallelism splits: its two norms' inputs and outputs
@@ -27,23 +27,23 @@ class Peak(NamedTuple):
     logits_bytes: float
 
 
-def local(count: Count, layout: Layout) -> tuple[float, float]:
+def local(count: Count, layout: Candidate) -> tuple[float, float]:
     """Return how many of these parameters a GPU has before they are sharded: dense ones, and those of experts."""
     return count.whole + count.split / layout.tensor, count.of_experts / layout.expert
 
 
-def expert_replicas(layout: Layout) -> int:
+def expert_replicas(layout: Candidate) -> int:
     """Return the number of GPUs that have the same experts."""
     return layout.replicas * layout.tensor // layout.expert
 
 
-def shard(count: Count, layout: Layout) -> float:
+def shard(count: Count, layout: Candidate) -> float:
     """Return how many of these parameters a GPU has once they are sharded."""
     dense, of_experts = local(count, layout)
     return dense / layout.replicas + of_experts / expert_replicas(layout)
 
 
-class Memory:
+class MemoryEstimates:
     """The estimates of memory for one model."""
 
     def __init__(self, model: Model) -> None:
@@ -51,13 +51,13 @@ class Memory:
         self._algorithm = model.question.algorithm
         self._splits_sequence = cache(self._uses_sequence_parallel)
 
-    def peak(self, layout: Layout) -> Peak:
+    def peak(self, layout: Candidate) -> Peak:
         """Return the peak of the fullest GPU."""
         ranks = self._model.fullest_ranks(layout.pipeline, layout.stages)
         peaks = (self._estimate_rank_peak(layout, rank) for rank in ranks)
         return max(peaks, key=lambda peak: peak.state_bytes + peak.passing_bytes)
 
-    def _estimate_rank_peak(self, layout: Layout, rank: Rank) -> Peak:
+    def _estimate_rank_peak(self, layout: Candidate, rank: PipelineRank) -> Peak:
         """Return a rank's peak, which occurs in the loss, in a block's backward pass or in the optimizer's update."""
         model = self._model
         samples = layout.micro_batch / layout.context  # context parallelism gives a GPU a part of each sample
@@ -76,7 +76,7 @@ class Memory:
         passing_bytes = max(kept_bytes + max(backward_bytes, loss_bytes) + gathered_bytes, update_bytes)
         return Peak(state_bytes, passing_bytes, loss_bytes if loss_bytes > backward_bytes else 0.0)
 
-    def _estimate_state(self, layout: Layout, rank: Rank) -> tuple[float, float, float]:
+    def _estimate_state(self, layout: Candidate, rank: PipelineRank) -> tuple[float, float, float]:
         """Return three sizes in bytes: the lasting state, the layers that FSDP gathers, and the update's buffers."""
         trainable, frozen = rank.weights
         bytes_each = self._model.bytes_each
@@ -100,14 +100,14 @@ class Memory:
         gathered_bytes = block * (3 * weight + gradient) + 2 * root * weight  # the copies that exist at the same time
         return state_bytes, gathered_bytes, update_bytes + largest * gradient
 
-    def _split(self, layout: Layout, whole_bytes: float, layers: int) -> float:
+    def _split(self, layout: Candidate, whole_bytes: float, layers: int) -> float:
         """Return what tensor parallelism leaves on one GPU of a sample's activations in this many layers."""
         if layout.tensor == 1 or self._splits_sequence(layout.tensor, layout.context):
             return whole_bytes / layout.tensor
         replicated = min(whole_bytes, _REPLICATED * layers * self._model.boundary_bytes)
         return replicated + (whole_bytes - replicated) / layout.tensor
 
-    def _count_in_flight(self, layout: Layout, rank: Rank) -> float:
+    def _count_in_flight(self, layout: Candidate, rank: PipelineRank) -> float:
         """Return for how many micro-batches a rank keeps the activations of all its layers."""
         ahead = layout.pipeline - 1 - rank.number  # the number of later ranks
         stages = layout.stages

@@ -17,11 +17,11 @@ from algorithms.parts.pipeline.balance import count_parameters, partition_layers
 from algorithms.parts.pipeline.chain_checks import why_no_chain
 from algorithms.parts.pipeline.schedules import Interleaved, OneFOneB
 from algorithms.parts.pipeline.stages import count_costs, find_units, most_stages
-from harness.commands.plan.layouts import Layout
+from harness.commands.plan.layouts import Candidate
 from harness.commands.plan.probes import PassMemory
-from harness.commands.plan.question import Question
+from harness.commands.plan.question import PlanQuestion
 from harness.commands.plan.simulation import Prediction
-from harness.commands.plan.weights import Count, Weights, weights_of
+from harness.commands.plan.weights import Count, LayerWeights, weights_of
 from harness.problems.outline import outlines, shapes_of
 from harness.problems.structure.chain import chain_of
 
@@ -29,19 +29,19 @@ MORE_SAMPLES = 4  # the micro-batch size of the larger probe
 _OPTIMIZER_BYTES = 36  # memory traffic of a step for each trainable parameter, with AdamW in mixed precision
 
 
-def probe(samples: int, checkpointing: bool | str) -> Layout:
+def probe(samples: int, checkpointing: bool | str) -> Candidate:
     """Return the layout of a probe, which is one micro-batch of this many samples on one GPU."""
-    return Layout(1, 1, 1, samples, 1, "none", checkpointing)
+    return Candidate(1, 1, 1, samples, 1, "none", checkpointing)
 
 
-def on_one_gpu(question: Question) -> Question:
+def on_one_gpu(question: PlanQuestion) -> PlanQuestion:
     """Return the question that probes answer. Its cluster is one GPU of the first kind, without delays or faults."""
     undisturbed: dict[str, Any] = {"stragglers": {}, "slowdowns": {}, "deaths": {}, "compute_from_rank": {}}
     hardware = replace(question.hardware, num_workers=1, **undisturbed)
     return replace(question, setup=replace(question.setup, hardware=hardware), is_probe=True)
 
 
-class Rank(NamedTuple):
+class PipelineRank(NamedTuple):
     """A rank of a pipeline, or a GPU that has all layers.
 
     Args:
@@ -53,8 +53,8 @@ class Rank(NamedTuple):
     number: int
     layers: tuple[int, ...]
     is_last: bool
-    weights: Weights
-    largest: Weights
+    weights: LayerWeights
+    largest: LayerWeights
     flops_frac: float
 
 
@@ -67,7 +67,7 @@ class Model:
         larger: the result of a probe with `MORE_SAMPLES` samples, and with the first kind of checkpointing.
     """
 
-    question: Question
+    question: PlanQuestion
     probes: Mapping[bool | str, Prediction]
     larger: Prediction
 
@@ -120,7 +120,7 @@ class Model:
         slope = min(max(more_bytes - one_bytes, 0.0) / (MORE_SAMPLES - 1), one_bytes)
         return one_bytes + slope * (samples - 1)
 
-    def activations(self, rank: Rank, checkpointing: bool | str) -> tuple[float, float]:
+    def activations(self, rank: PipelineRank, checkpointing: bool | str) -> tuple[float, float]:
         """Return the bytes that a rank's blocks keep for one sample, and those that a backward pass adds."""
         memory = _get_pass_memory(self.probes[checkpointing])
         if len(rank.layers) == len(self.layers):
@@ -158,22 +158,22 @@ class Model:
         return any(count.split for count in self._weights[-1])
 
     @cached_property
-    def gathered(self) -> tuple[Weights, Weights]:
+    def gathered(self) -> tuple[LayerWeights, LayerWeights]:
         """The weights of the largest block that FSDP gathers separately, and those of the root, outside such blocks."""
         problem = self.question.setup.problem
         blocks = find_untied_blocks(find_blocks(model := shapes_of(problem), problem)[1], model)
         inside = weights_of(problem, blocks)
         whole = weights_of(problem, [model])
         rest = (Count(*map(operator.sub, *pair, strict=True)) for pair in zip(whole, inside, strict=True))
-        return weights_of(problem, sorted(blocks, key=count_parameters)[-1:]), Weights(*rest)
+        return weights_of(problem, sorted(blocks, key=count_parameters)[-1:]), LayerWeights(*rest)
 
-    def ranks(self, pipeline: int, stages: int) -> list[Rank]:
+    def ranks(self, pipeline: int, stages: int) -> list[PipelineRank]:
         """Return the ranks of a pipeline with this many stages on each."""
         if (key := ("ranks", pipeline, stages)) not in self._known:
             self._known[key] = list(self._build_ranks(pipeline, stages))
         return self._known[key]
 
-    def fullest_ranks(self, pipeline: int, stages: int) -> list[Rank]:
+    def fullest_ranks(self, pipeline: int, stages: int) -> list[PipelineRank]:
         """Return the ranks that may need the most memory. Of two equal ranks, the earlier keeps more micro-batches."""
         if (key := ("fullest", pipeline, stages)) not in self._known:
             ranks = self.ranks(pipeline, stages)
@@ -184,7 +184,7 @@ class Model:
             self._known[key] = fullest
         return self._known[key]
 
-    def _build_ranks(self, pipeline: int, stages: int) -> Iterator[Rank]:
+    def _build_ranks(self, pipeline: int, stages: int) -> Iterator[PipelineRank]:
         """Divide the layers into stages as the algorithm would, and yield each rank with the layers of its stages."""
         problem = self.question.setup.problem
         algorithm = self.question.algorithm
@@ -201,7 +201,7 @@ class Model:
             largest = max((self._weights[layer] for layer in layers), key=lambda weights: weights.total)
             flops_frac = sum(flops[layer] for layer in layers) / max(sum(flops), 1.0)
             weights = weights_of(problem, [self.layers[layer] for layer in layers])
-            yield Rank(number, layers, count - 1 in layers, weights, largest, flops_frac)
+            yield PipelineRank(number, layers, count - 1 in layers, weights, largest, flops_frac)
 
     def _count_layer_costs(self, balance: str) -> list[float]:
         if len(self.layers) == 1:
@@ -211,7 +211,7 @@ class Model:
         return count_costs(self.layers, balance, problem, 1)  # type: ignore[arg-type]
 
     @cached_property
-    def _weights(self) -> list[Weights]:
+    def _weights(self) -> list[LayerWeights]:
         return [weights_of(self.question.setup.problem, [layer]) for layer in self.layers]
 
     @cached_property
@@ -223,7 +223,7 @@ class Model:
         return self.probes[self.larger.layout.checkpointing]  # the probe that differs from `larger` only in its size
 
 
-def _holds_as_much(rank: Rank, other: Rank) -> bool:
+def _holds_as_much(rank: PipelineRank, other: PipelineRank) -> bool:
     counts = zip(sum(rank.weights, ()), sum(other.weights, ()), strict=True)  # `sum` joins trainable and frozen counts
     return len(rank.layers) >= len(other.layers) and all(count >= other_count for count, other_count in counts)
 

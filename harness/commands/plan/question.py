@@ -30,7 +30,7 @@ _FROM_FLAGS = ("algorithm.batch_size", "algorithm.micro_batches", "algorithm.acc
 
 
 @dataclass(frozen=True)
-class Question:
+class PlanQuestion:
     """A question for the planner.
 
     Args:
@@ -88,7 +88,7 @@ class Question:
         parent = name.split(".")[0]  # setting the whole "mesh" also pins "mesh.tensor"
         return not self.pinned.isdisjoint({f"algorithm.{name}", f"algorithm/{name}", f"algorithm.{parent}"})
 
-    def with_gpus(self, gpus: int) -> Question:
+    def with_gpus(self, gpus: int) -> PlanQuestion:
         """Return the same question for a larger cluster."""
         settings = [setting for setting in self.settings if key_of(setting) != "hardware.num_workers"]
         return replace(self, setup=self.setup.with_workers(gpus), settings=[*settings, f"hardware.num_workers={gpus}"])
@@ -103,7 +103,7 @@ def key_of(setting: str) -> str:
     return setting.partition("=")[0].lstrip("+~")
 
 
-def asked(settings: Sequence[str], global_batch: int, micro_batch: int | None, config_dir: Path | None) -> Question:
+def asked(settings: Sequence[str], global_batch: int, micro_batch: int | None, config_dir: Path | None) -> PlanQuestion:
     """Compose a question, with fake tensors and mixed precision unless the settings say otherwise.
 
     Raises:
@@ -126,7 +126,7 @@ def asked(settings: Sequence[str], global_batch: int, micro_batch: int | None, c
         raise UserError(sentence(error)) from error
     setup = build_setup(config)
     _check_plannable(setup)
-    return Question(setup, overrides, keys, global_batch, micro_batch, config_dir)
+    return PlanQuestion(setup, overrides, keys, global_batch, micro_batch, config_dir)
 
 
 def _choose_problem_settings(config: Any, keys: frozenset[str]) -> list[str]:

@@ -10,10 +10,10 @@ from typing import Any
 
 from harness.commands.plan.effort import budget
 from harness.commands.plan.estimates import Estimates
-from harness.commands.plan.layouts import Layout, layouts
+from harness.commands.plan.layouts import Candidate, layouts
 from harness.commands.plan.model import MORE_SAMPLES, Model, on_one_gpu, probe
 from harness.commands.plan.preference import USUAL_ERROR, Standing, preferred
-from harness.commands.plan.question import Question
+from harness.commands.plan.question import PlanQuestion
 from harness.commands.plan.simulation import Prediction, refusal
 from harness.commands.plan.workers import Predict, count_workers, predicting
 from harness.errors import UserError
@@ -45,9 +45,9 @@ class Found:
     total: int
     simulated: list[Prediction] = field(default_factory=list)
     refused: Counter[str] = field(default_factory=Counter)
-    larger: tuple[Question, Prediction] | None = None
+    larger: tuple[PlanQuestion, Prediction] | None = None
     logits_bytes: float = 0.0
-    passed_over: Layout | None = None
+    passed_over: Candidate | None = None
 
     @property
     def nearest(self) -> Prediction:
@@ -63,7 +63,7 @@ class Found:
         return [fit[index] for index in order]
 
 
-def search(question: Question, top: int, everything: bool, progress: Progress) -> Found:
+def search(question: PlanQuestion, top: int, everything: bool, progress: Progress) -> Found:
     """Find the `top` fastest layouts; with `everything`, simulate all that may fit.
 
     Raises:
@@ -107,7 +107,7 @@ class _Allowed:
     def __init__(self) -> None:
         self._reasons: dict[tuple, str] = {}
 
-    def of(self, question: Question, found: Found) -> list[Layout]:
+    def of(self, question: PlanQuestion, found: Found) -> list[Candidate]:
         allowed = []
         for layout in layouts(question):
             found.total += 1
@@ -117,13 +117,13 @@ class _Allowed:
                 allowed.append(layout)
         return allowed
 
-    def _find_refusal(self, question: Question, tensor: int, context: int, pipeline: int) -> str:
+    def _find_refusal(self, question: PlanQuestion, tensor: int, context: int, pipeline: int) -> str:
         if pipeline > 2 and question.searches("mesh.pipeline"):  # if any pipeline is refused, the shortest one is
             pipeline = 2
         for key in ((tensor, 1, 1), (1, 1, pipeline), (1, context, 1)):
             if key not in self._reasons:
                 tensors, contexts, ranks = key  # at most one of these degrees is above 1
-                smallest = Layout(1, tensors, ranks, 1, ranks, "none", False, context=contexts)
+                smallest = Candidate(1, tensors, ranks, 1, ranks, "none", False, context=contexts)
                 self._reasons[key] = refusal(question.with_gpus(smallest.gpus), smallest)
             if self._reasons[key]:
                 return self._reasons[key]
@@ -134,13 +134,13 @@ class _Allowed:
 class _Search:
     """The search on one cluster. It reads results in the order in which they were started, so it is reproducible."""
 
-    question: Question
+    question: PlanQuestion
     estimates: Estimates
     predict_all: Predict
     found: Found  # receives the results
-    left: list[Layout]  # the layouts that have been neither started nor refused
+    left: list[Candidate]  # the layouts that have been neither started nor refused
     done: Callable[[], None]  # called after each simulation, to advance the progress bar
-    _running: deque[tuple[Layout, Iterator[Prediction | str]]] = field(default_factory=deque)
+    _running: deque[tuple[Candidate, Iterator[Prediction | str]]] = field(default_factory=deque)
 
     def simulate_fastest(self, top: int, most: int, everything: bool) -> None:
         """Keep the pool busy with promising layouts. If none of them fits, try those that need the least memory."""
@@ -161,7 +161,7 @@ class _Search:
         else:
             self.simulate_most_frugal(self.left)
 
-    def simulate_most_frugal(self, among: Sequence[Layout]) -> None:
+    def simulate_most_frugal(self, among: Sequence[Candidate]) -> None:
         """Simulate the layouts of the least memory, until one fits."""
         for _ in range(_FRUGAL // 2):  # each round simulates two layouts
             ranked = sorted(self._select_untried(among), key=self.estimates.memory_bytes)
@@ -171,7 +171,7 @@ class _Search:
             while self._running:
                 self._finish()
 
-    def may_fit(self, among: Sequence[Layout]) -> list[Layout]:
+    def may_fit(self, among: Sequence[Candidate]) -> list[Candidate]:
         """Return the layouts that are estimated to fit."""
         limits = {is_pipeline: self._limit_bytes(is_pipeline) for is_pipeline in (False, True)}
         return [layout for layout in among if self.estimates.memory_bytes(layout) <= limits[layout.pipeline > 1]]
@@ -180,17 +180,17 @@ class _Search:
         """Return the memory of a GPU. Only a pipeline gives different GPUs different loads."""
         return (max if is_pipeline else min)(device.memory_bytes for device in self.question.hardware.devices)
 
-    def _select_untried(self, among: Sequence[Layout]) -> list[Layout]:
+    def _select_untried(self, among: Sequence[Candidate]) -> list[Candidate]:
         left = set(self.left)
         return [layout for layout in among if layout in left]
 
-    def _choose_any(self, among: Sequence[Layout]) -> Layout | None:
+    def _choose_any(self, among: Sequence[Candidate]) -> Candidate | None:
         return next(iter(self.may_fit(self._select_untried(among))), None)
 
-    def _list_begun(self) -> list[Layout]:
+    def _list_begun(self) -> list[Candidate]:
         return [*(prediction.layout for prediction in self.found.simulated), *(layout for layout, _ in self._running)]
 
-    def _choose_next(self, among: Sequence[Layout], top: int, most: int) -> Layout | None:
+    def _choose_next(self, among: Sequence[Candidate], top: int, most: int) -> Candidate | None:
         """Return the most promising layout that the search can afford; None if it should not simulate another now."""
         begun = self._list_begun()
         lacking = top - len(self.found.fitting) - len(self._running)  # how many more are needed to print `top` layouts
@@ -211,7 +211,7 @@ class _Search:
             return self._choose_new_family(affordable[:_UNLIKE])
         return cheapest if lacking > 0 else None
 
-    def _find_passed_over(self, among: Sequence[Layout]) -> Layout | None:
+    def _find_passed_over(self, among: Sequence[Candidate]) -> Candidate | None:
         """Return the layout that promises the most, if it may be clearly faster than all that were simulated."""
         best = min(self.may_fit(self._select_untried(among)), key=self._estimate_s, default=None)
         return best if best and self._estimate_s(best) * (1 + 2 * _CLEARLY) < self._times_s()[0] else None
@@ -221,7 +221,7 @@ class _Search:
         running_s = (self._estimate_s(layout) for layout, _ in self._running)
         return sorted([*(prediction.step_s for prediction in self.found.fitting), *running_s])
 
-    def _list_promising(self, among: Sequence[Layout], top: int) -> list[Layout]:
+    def _list_promising(self, among: Sequence[Candidate], top: int) -> list[Candidate]:
         """Return the untried layouts, best first, that may be among the `top` fastest, or may win a tie for first."""
         fitting = self.found.fitting
         times_s = self._times_s()
@@ -238,25 +238,25 @@ class _Search:
         order = preferred(list(standings.values()), error_frac)
         return [candidates[index] for index in islice(order, _CHOICES)]
 
-    def _estimate_standing(self, layout: Layout) -> Standing:
+    def _estimate_standing(self, layout: Candidate) -> Standing:
         used_frac = self.estimates.memory_bytes(layout) / self._limit_bytes(layout.pipeline > 1)
         return Standing(self._estimate_s(layout), 1 - used_frac, **self._find_risks(layout))
 
-    def _find_risks(self, layout: Layout) -> dict[str, Any]:
+    def _find_risks(self, layout: Candidate) -> dict[str, Any]:
         network_s = self.estimates.network_s(self.question, layout)
         return {"network_s": network_s, "has_slow_pipeline": layout.pipeline > 1 and self.question.doubts_pipelines}
 
-    def _estimate_s(self, layout: Layout) -> float:
+    def _estimate_s(self, layout: Candidate) -> float:
         return self.estimates.step_s(self.question, layout)
 
-    def _choose_new_family(self, ranked: Sequence[Layout]) -> Layout:
+    def _choose_new_family(self, ranked: Sequence[Candidate]) -> Candidate:
         """Return the first layout of a family that is not running, since a running one will correct its estimates."""
         running = {_get_family(layout) for layout, _ in self._running}
         return next((layout for layout in ranked if _get_family(layout) not in running), ranked[0])
 
-    def _start(self, layout: Layout) -> None:
+    def _start(self, layout: Candidate) -> None:
         self.left.remove(layout)
-        change = partial(Question.with_gpus, gpus=self.question.gpus)
+        change = partial(PlanQuestion.with_gpus, gpus=self.question.gpus)
         self._running.append((layout, self.predict_all([(change, layout)])))
 
     def _finish(self) -> None:
@@ -271,14 +271,14 @@ class _Search:
         self.done()
 
 
-def _get_family(layout: Layout) -> tuple:
+def _get_family(layout: Candidate) -> tuple:
     """Return the key of a layout's family, whose members differ only in micro-batches, checkpointing and ZeRO-1."""
     return layout.tensor, layout.pipeline, layout.sharding == "full", layout.stages, layout.context, layout.expert
 
 
 def _find_fewest_gpus(
-    question: Question, estimates: Estimates, predict_all: Predict, allowed: _Allowed, done: Callable[[], None]
-) -> tuple[Question, Prediction] | None:
+    question: PlanQuestion, estimates: Estimates, predict_all: Predict, allowed: _Allowed, done: Callable[[], None]
+) -> tuple[PlanQuestion, Prediction] | None:
     """Return the smallest larger cluster on which a layout is found to fit, with that layout."""
     for gpus in _list_larger_clusters(question):
         larger = question.with_gpus(gpus)
@@ -290,13 +290,13 @@ def _find_fewest_gpus(
     return None
 
 
-def _list_larger_clusters(question: Question) -> Iterator[int]:
+def _list_larger_clusters(question: PlanQuestion) -> Iterator[int]:
     """Yield numbers of GPUs: any within the first host, and then whole hosts."""
     per_host = getattr(question.hardware.network, "devices_per_host", 1)
     return (gpus for gpus in range(question.gpus + 1, MOST_GPUS + 1) if gpus < per_host or gpus % per_host == 0)
 
 
-def _explain_no_layout(question: Question, outcome: Found) -> UserError:
+def _explain_no_layout(question: PlanQuestion, outcome: Found) -> UserError:
     if outcome.refused:
         return UserError(f"no layout on {question.gpus} GPUs can be predicted: {outcome.refused.most_common(1)[0][0]}")
     size = f" in micro-batches of {question.micro_batch}" if question.micro_batch else ""

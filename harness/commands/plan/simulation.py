@@ -5,10 +5,10 @@ from typing import Any
 
 from algorithms.parts.optimizers.embeddings import name_embeddings
 from hardware.simulated.prediction.collapse.symmetry import CannotCollapse
-from harness.commands.plan.layouts import Layout
+from harness.commands.plan.layouts import Candidate
 from harness.commands.plan.preference import USUAL_ERROR, Standing
 from harness.commands.plan.probes import PassMemory, Watcher
-from harness.commands.plan.question import Question
+from harness.commands.plan.question import PlanQuestion
 from harness.errors import TwinclockError, UserError
 from harness.runner.program.eager_figures import predict_eagerly
 from harness.runner.program.making import make_program
@@ -30,7 +30,7 @@ class Prediction:
         network_s, has_slow_pipeline: see `Standing`.
     """
 
-    layout: Layout
+    layout: Candidate
     metrics: dict[str, Any]
     settings: tuple[str, ...] = ()
     pass_memory: PassMemory | None = None
@@ -97,7 +97,7 @@ class Prediction:
         return f"{name} {losses[name]:.0%}" if losses[name] >= _SMALL else "compute"
 
 
-def refusal(question: Question, layout: Layout) -> str:
+def refusal(question: PlanQuestion, layout: Candidate) -> str:
     """Return why `twinclock run` refuses a layout; "" if it does not."""
     try:
         _ = _build_setup(question, layout).preflight  # reading this property raises the refusal
@@ -106,7 +106,7 @@ def refusal(question: Question, layout: Layout) -> str:
     return ""
 
 
-def predict(question: Question, layout: Layout) -> Prediction | str:
+def predict(question: PlanQuestion, layout: Candidate) -> Prediction | str:
     """Return the prediction of a layout, also if it does not fit, or why there is none."""
     try:
         return (_simulate_probe if question.is_probe else _simulate_step)(_build_setup(question, layout), layout)
@@ -118,7 +118,7 @@ def predict(question: Question, layout: Layout) -> Prediction | str:
     return prediction if isinstance(prediction, str) else replace(prediction, settings=("hardware.collapse=none",))
 
 
-def describe_eager_step(question: Question, prediction: Prediction) -> str:
+def describe_eager_step(question: PlanQuestion, prediction: Prediction) -> str:
     """Return which fused kernels a real run of a layout lacks, with its eager figures; "" if none was priced."""
     setup = _build_setup(question, prediction.layout)
     if "hardware.collapse=none" in prediction.settings:
@@ -126,17 +126,17 @@ def describe_eager_step(question: Question, prediction: Prediction) -> str:
     return predict_eagerly(setup).get("predicted/eager_note", "")
 
 
-def _build_setup(question: Question, layout: Layout) -> Setup:
+def _build_setup(question: PlanQuestion, layout: Candidate) -> Setup:
     setup = layout.setup(question)
     return replace(setup, algorithm=name_embeddings(setup.algorithm, setup.problem))
 
 
-def _simulate_probe(setup: Setup, layout: Layout) -> Prediction:
+def _simulate_probe(setup: Setup, layout: Candidate) -> Prediction:
     with (watcher := Watcher()).watching():
         return replace(_simulate_step(setup, layout), pass_memory=watcher.found())
 
 
-def _simulate_step(setup: Setup, layout: Layout) -> Prediction:
+def _simulate_step(setup: Setup, layout: Candidate) -> Prediction:
     machine = setup.machine
     machine.check_alike(setup.preflight.axes)
     execution = machine.execute(make_program(setup), lambda samples: None)

@@ -41,7 +41,7 @@ class Count(NamedTuple):
     of_experts: int = 0
 
 
-class Weights(NamedTuple):
+class LayerWeights(NamedTuple):
     """The parameters of some layers."""
 
     trainable: Count
@@ -65,13 +65,13 @@ def experts_of(problem: Problem) -> Experts:
     return Experts(sizes_of_experts(model).experts, per_token, len(modules), names)
 
 
-def weights_of(problem: Problem, modules: Iterable[nn.Module]) -> Weights:
+def weights_of(problem: Problem, modules: Iterable[nn.Module]) -> LayerWeights:
     """Count the parameters of modules of `shapes_of(problem)`. A tied one counts once."""
     kinds = _classify_parameters(problem)
     counts = {True: [0, 0, 0], False: [0, 0, 0]}  # the fields of a `Count`, by whether the parameters are trainable
     for parameter in nn.ModuleList(modules).parameters():
         counts[parameter.requires_grad][kinds.get(parameter, 0)] += parameter.numel()
-    return Weights(Count(*counts[True]), Count(*counts[False]))
+    return LayerWeights(Count(*counts[True]), Count(*counts[False]))
 
 
 @cached_on_problem

@@ -7,7 +7,7 @@ from hydra.core.utils import setup_globals
 from omegaconf import DictConfig, OmegaConf
 
 from hardware.real.world.follower import follow
-from hardware.real.world.job import Job
+from hardware.real.world.job import WorldJob
 from hardware.real.world.world import World
 from harness.commands.run.joining import apply_recorded_settings, build_rank_program
 from harness.core.program.program import Program
@@ -27,7 +27,7 @@ def following(world: World, arguments: Sequence[str]) -> int:
     return follow(world, partial(_build_typed_program, world.rank, arguments))
 
 
-def _build_typed_program(rank: int, arguments: Sequence[str], job: Job) -> Program:
+def _build_typed_program(rank: int, arguments: Sequence[str], job: WorldJob) -> Program:
     return build_program(rank, partial(_compose, arguments), job)
 
 
@@ -38,7 +38,7 @@ def _compose(arguments: Sequence[str]) -> DictConfig:
     return OmegaConf.masked_copy(with_hydra, [str(key) for key in with_hydra if key != "hydra"])
 
 
-def build_program(rank: int, compose: Callable[[], DictConfig], job: Job) -> Program:
+def build_program(rank: int, compose: Callable[[], DictConfig], job: WorldJob) -> Program:
     """Return a rank's program for rank 0's job, from the rank's own configuration."""
     try:
         config = compose()

@@ -17,7 +17,7 @@ from hydra.types import HydraContext, TaskFunction
 from omegaconf import DictConfig, OmegaConf, open_dict
 
 from harness.commands.run.callbacks import Report
-from harness.commands.sweeps.plan import Job
+from harness.commands.sweeps.plan import SweepJob
 from harness.environment.user_signals import as_sigterm
 from harness.runner.data_turns import take_turn
 
@@ -40,7 +40,7 @@ class JobLauncher:
         self._version_base = str(version.getbase())
         self._hands_on = Report.hands_on
 
-    def __call__(self, job: Job) -> JobReturn:
+    def __call__(self, job: SweepJob) -> JobReturn:
         """Compose a job, and run it in this process."""
         with as_sigterm():
             torch.set_num_threads(1)

@@ -8,11 +8,11 @@ from typing import Any, cast
 from omegaconf import DictConfig, OmegaConf
 
 from algorithms.parts.context.chunks import Chunks
-from algorithms.parts.context.dry_run import Sizes
+from algorithms.parts.context.dry_run import AttentionSizes
 from algorithms.parts.context.plan import ContextPlan
 from algorithms.parts.fsdp.inputs import InputPlan
 from algorithms.parts.split_models.trace import Trace
-from hardware.real.world.job import COMPONENTS, Job
+from hardware.real.world.job import COMPONENTS, WorldJob
 from harness.core.program.program import Program
 from harness.core.serialization.codec import Decoder
 from harness.errors import UserError
@@ -45,7 +45,7 @@ DRY_RUN_RESULTS = Decoder(  # the classes that a rank accepts in the results of 
     Slot,
     ContextPlan,
     Chunks,
-    Sizes,
+    AttentionSizes,
     InputPlan,
     ChangedAttributes,
     EvalMode,
@@ -53,7 +53,7 @@ DRY_RUN_RESULTS = Decoder(  # the classes that a rank accepts in the results of 
 )
 
 
-def apply_recorded_settings(config: DictConfig, setup: Setup, job: Job) -> Setup:
+def apply_recorded_settings(config: DictConfig, setup: Setup, job: WorldJob) -> Setup:
     """Return a rank's setup with the settings that a resume has kept or derived, such as the batch of a new layout.
 
     Rank 0 has written these settings into the run's manifest. A manifest names code, so it is read only from a folder
@@ -71,7 +71,7 @@ def apply_recorded_settings(config: DictConfig, setup: Setup, job: Job) -> Setup
     return restore_settings(config, setup, Earlier(run, setup, settings))[0]
 
 
-def build_rank_program(setup: Setup, job: Job, rank: int) -> Program:
+def build_rank_program(setup: Setup, job: WorldJob, rank: int) -> Program:
     """Return a rank's program, whose components get the same changes that the checks have made on rank 0.
 
     Raises:

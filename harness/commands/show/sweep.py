@@ -68,7 +68,7 @@ def show_sweep(directory: Path) -> None:
         console.say(explain_how_to_end(directory))
 
 
-def _find_begun_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended]) -> dict[int, SavedJob]:
+def _find_begun_jobs(sweep: SavedSweep, ended: dict[int, journal.EndedJob]) -> dict[int, SavedJob]:
     """Return the jobs that have begun and not ended. A resumed sweep may be repeating a job that has ended before."""
     begun = {}
     for number, job in enumerate(sweep.jobs):
@@ -79,12 +79,12 @@ def _find_begun_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended]) -> dict
     return begun
 
 
-def _is_running_again(job: journal.Ended, folder: Path) -> bool:
+def _is_running_again(job: journal.EndedJob, folder: Path) -> bool:
     # A killed job's lock looks alive for minutes, so an end that Slurm has confirmed (`is_settled`) takes precedence.
     return job.status != "finished" and not job.is_settled and bool(has_live_holder(folder))
 
 
-def _count_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended], is_running: bool) -> str:
+def _count_jobs(sweep: SavedSweep, ended: dict[int, journal.EndedJob], is_running: bool) -> str:
     state = "ended"
     if is_running:
         state = "running"
@@ -101,7 +101,7 @@ def _count_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended], is_running: 
     return text
 
 
-def _lacks_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended]) -> bool:
+def _lacks_jobs(sweep: SavedSweep, ended: dict[int, journal.EndedJob]) -> bool:
     was_interrupted = any(job.status == "interrupted" for job in ended.values())
     return len(ended) < len(sweep.jobs) or was_interrupted
 

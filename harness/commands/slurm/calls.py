@@ -79,7 +79,7 @@ def _call(function: Callable[[], Any]) -> Any:
         return error
 
 
-def _read_result(job: Any, state: states.State) -> Any:
+def _read_result(job: Any, state: states.JobState) -> Any:
     if state.text.startswith("COMPLETED") or job.paths.result_pickle.exists():
         # Unlike `result`, this needs no sacct. It waits some seconds for a file that a network has yet to show.
         outcome, result = job._get_outcome_and_result()

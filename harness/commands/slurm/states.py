@@ -26,14 +26,14 @@ class NoAnswer(UserError):
     """One of Slurm's commands has failed, so nothing is known about the jobs."""
 
 
-class State(NamedTuple):
+class JobState(NamedTuple):
     """Whether a job waits or runs, and its state in Slurm's words, such as "PENDING (Resources)"."""
 
     is_alive: bool
     text: str
 
 
-def ask_states(job_ids: Collection[str], user_id: int) -> dict[str, State]:
+def ask_states(job_ids: Collection[str], user_id: int) -> dict[str, JobState]:
     """Return the state of each job by its id, or raise `NoAnswer`. Naming the user lessens the controller's load."""
     if not job_ids:
         return {}
@@ -48,7 +48,7 @@ def ask_states(job_ids: Collection[str], user_id: int) -> dict[str, State]:
         job_id, name, reason = line.split("|", 2)
         # A cancelled job keeps the reason for which it was waiting, which would read as the cause.
         has_reason = reason != "None" and (name != "CANCELLED" or reason == "DependencyNeverSatisfied")
-        states[job_id] = State(name not in _ENDS, f"{name} ({reason})" if has_reason else name)
+        states[job_id] = JobState(name not in _ENDS, f"{name} ({reason})" if has_reason else name)
     if any(job_id not in states for job_id in job_ids):  # squeue forgets a job some time after its end
         cluster = os.environ.get("SLURM_CLUSTERS")  # unlike squeue, sacct ignores this variable, and needs a flag
         flags = [arrays, f"--clusters={cluster}"] if cluster else [arrays]
@@ -57,8 +57,8 @@ def ask_states(job_ids: Collection[str], user_id: int) -> dict[str, State]:
                 job_id, name, *_ = line.split("|")
                 is_alive = name.partition(" ")[0] not in _ENDS  # sacct may write "CANCELLED by 1000"
                 # The jobs of an array that have not begun share one line, "7_[2-5]|PENDING". It is stored as "7".
-                states.setdefault(job_id.partition("_[")[0], State(is_alive, name))
-    forgotten = State(is_alive=False, text=FORGOTTEN)  # for a job that has no state, and whose array has none either
+                states.setdefault(job_id.partition("_[")[0], JobState(is_alive, name))
+    forgotten = JobState(is_alive=False, text=FORGOTTEN)  # for a job that has no state, and whose array has none either
     return {job_id: states.get(job_id) or states.get(job_id.partition("_")[0], forgotten) for job_id in job_ids}
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from harness.commands.compare import write_html
 from harness.commands.sweeps import journal
-from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.journal import EndedJob
 from harness.commands.sweeps.launchers import CLAIMS
 from harness.commands.sweeps.lines import list_notes
 from harness.commands.sweeps.rebasing import rebase
@@ -114,7 +114,7 @@ def end_runs(paths: Sequence[str], console: Terminal, is_sweep: bool = False) ->
         console.say(_write_report(runs, skipped, folder / REPORT))
 
 
-def _note_missing_baselines(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -> list[str]:
+def _note_missing_baselines(directory: Path, jobs: Sequence[EndedJob], runs: Sequence[Run]) -> list[str]:
     folders = {run.directory.resolve() for run in runs if AWAITS_BASELINE in run.summary}
     numbers = [str(job.number) for job in jobs if (directory / job.folder).resolve() in folders]
     if not numbers:

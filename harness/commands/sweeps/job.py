@@ -13,7 +13,7 @@ from omegaconf import DictConfig
 from rich.console import Console
 
 from harness.commands.sweeps import journal
-from harness.commands.sweeps.journal import Ended, Status
+from harness.commands.sweeps.journal import EndedJob, Status
 from harness.commands.sweeps.launchers import CLAIMS, is_slurm
 from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.log import LOG, redirect_output, terminal
@@ -123,7 +123,7 @@ def _record_end(status: Status, start_s: float, directory: Path, result: str, ob
     varies = label(parsed(unless_read(hydra.overrides.task)), report.varies)
     folder = os.path.relpath(directory, report.directory)
     job_id = str(hydra.job.id) if is_slurm(hydra) else ""
-    ended = Ended(number, varies, folder, status, time.monotonic() - start_s, result, job_id, objective=objective)
+    ended = EndedJob(number, varies, folder, status, time.monotonic() - start_s, result, job_id, objective=objective)
     journal.add(Path(report.directory), ended)
     if is_local(hydra) and status != "interrupted":  # the command line reports interrupts
         print_job(Path(report.directory), ended, report.width)

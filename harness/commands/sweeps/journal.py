@@ -23,7 +23,7 @@ Status = Literal["finished", "failed", "refused", "interrupted", "skipped", "que
 
 
 @dataclass(frozen=True)
-class Ended:
+class EndedJob:
     """How one job ended.
 
     Args:
@@ -53,14 +53,14 @@ class Ended:
         """Whether Slurm may still have the job. It may requeue one that was interrupted or has failed."""
         return bool(self.job_id) and self.status not in ("finished", "skipped") and not self.is_settled
 
-    def again(self) -> Ended:
+    def again(self) -> EndedJob:
         """Return the entry for a job that a resumed sweep skips, because it finished before."""
         return replace(self, status="skipped", result=f"finished before: {self.result}")
 
     def line(self, width: int) -> str:
         """Return the entry as one line, with the label padded to this width.
 
-        >>> Ended(2, "seed=1", "2-sgd-cpu-s1", "finished", 4.2, "target after 12 ms").line(width=10)
+        >>> EndedJob(2, "seed=1", "2-sgd-cpu-s1", "finished", 4.2, "target after 12 ms").line(width=10)
         '  2  seed=1      finished    4 s  target after 12 ms'
         """
         number = self.number if self.number >= 0 else ""
@@ -68,7 +68,7 @@ class Ended:
         return f"{number:>3}  {self.label:<{width}}  {self.status:<8}  {took:>5}  {self.result}"
 
 
-def add(directory: Path, ended: Ended) -> None:
+def add(directory: Path, ended: EndedJob) -> None:
     """Append a job's entry. Parallel jobs may do so at the same time.
 
     Raises:
@@ -85,7 +85,7 @@ def add(directory: Path, ended: Ended) -> None:
 
 
 @contextmanager
-def followed(directory: Path, tell: Callable[[Ended], None]) -> Iterator[None]:
+def followed(directory: Path, tell: Callable[[EndedJob], None]) -> Iterator[None]:
     """Call `tell` for each job that ends while the block runs, in any process on any host."""
     path = directory / FILE
     over = threading.Event()
@@ -110,9 +110,9 @@ def followed(directory: Path, tell: Callable[[Ended], None]) -> Iterator[None]:
         thread.join()
 
 
-def read(directory: Path) -> dict[int, Ended]:
+def read(directory: Path) -> dict[int, EndedJob]:
     """Return the latest entry of each job by its number, except for jobs that have none or whose folder is gone."""
-    latest: dict[int, Ended] = {}
+    latest: dict[int, EndedJob] = {}
     for entry in read_lines(directory / FILE, _parse_entry).entries:
         # A quick job may end before its submission is written.
         is_late = entry.status == "queued" and entry.number in latest and latest[entry.number].job_id == entry.job_id
@@ -121,5 +121,5 @@ def read(directory: Path) -> dict[int, Ended]:
     return latest
 
 
-def _parse_entry(line: bytes) -> Ended:
-    return Ended(**json.loads(line))
+def _parse_entry(line: bytes) -> EndedJob:
+    return EndedJob(**json.loads(line))

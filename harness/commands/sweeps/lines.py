@@ -7,14 +7,14 @@ from functools import cache
 from itertools import groupby
 from pathlib import Path
 
-from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.journal import EndedJob
 from harness.compare.reading.run import Run
 from harness.compare.text.sentences import blank_details
 from harness.settings.defaults import is_routine
 from harness.terminal.console import Terminal
 
 
-def print_job(directory: Path, ended: Ended, width: int, console: Terminal | None = None) -> None:
+def print_job(directory: Path, ended: EndedJob, width: int, console: Terminal | None = None) -> None:
     """Print how a job of the sweep in a folder has ended. An error that has been printed is only referred to."""
     if ended.status in ("failed", "refused") and ended.number >= 0:
         first_with_error = _get_printed_errors(directory.resolve()).setdefault(ended.result, ended.number)
@@ -29,7 +29,7 @@ def _get_printed_errors(directory: Path) -> dict[str, int]:
     return {}  # `cache` keeps this dict, and `print_job` fills it
 
 
-def list_notes(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -> Iterator[str]:
+def list_notes(directory: Path, jobs: Sequence[EndedJob], runs: Sequence[Run]) -> Iterator[str]:
     """Yield a line for each note that finished jobs have printed to their logs.
 
     Those that differ only in their numbers and commands count as one, and the first job's text is shown.
@@ -37,7 +37,7 @@ def list_notes(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -> I
     by_folder = {run.directory.resolve(): run for run in runs}
     finished = [job for job in jobs if job.status == "finished"]
     finished.sort(key=lambda job: job.number)
-    groups: dict[str, dict[Ended, str]] = {}  # a note without its numbers -> {job: note}
+    groups: dict[str, dict[EndedJob, str]] = {}  # a note without its numbers -> {job: note}
     for job in finished:
         run = by_folder.get((directory / job.folder).resolve())
         for note in run.manifest.get("notices", ()) if run else ():
@@ -49,11 +49,11 @@ def list_notes(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -> I
         yield f"note for {name_jobs(list(texts), finished)}{example}: {text}"
 
 
-def name_jobs(jobs: Sequence[Ended], finished: Sequence[Ended]) -> str:
+def name_jobs(jobs: Sequence[EndedJob], finished: Sequence[EndedJob]) -> str:
     """Return the numbers of some jobs, with the swept values that they share and that others lack.
 
     >>> labels = [f"algorithm={name} seed={seed}" for name in ("ddp", "sgd") for seed in range(3)]
-    >>> jobs = [Ended(number, label, "", "finished", 0.0, "") for number, label in enumerate(labels)]
+    >>> jobs = [EndedJob(number, label, "", "finished", 0.0, "") for number, label in enumerate(labels)]
     >>> name_jobs(jobs[3:], jobs), name_jobs([jobs[0], jobs[4]], jobs), name_jobs(jobs, jobs)
     ('jobs 3-5 (algorithm=sgd)', 'jobs 0, 4', 'all finished jobs')
     """

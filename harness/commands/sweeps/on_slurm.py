@@ -27,11 +27,11 @@ from harness.commands.slurm import states
 from harness.commands.slurm.resources import fit_resources
 from harness.commands.slurm.submitting import ONE_CPU, QueueFull, defer_signals, handle_signal, submit
 from harness.commands.sweeps import baseline_jobs, journal
-from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.journal import EndedJob
 from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.needs import Needs, find_most_gpus
 from harness.commands.sweeps.objective import check_direction, get_worst_objective
-from harness.commands.sweeps.plan import Job, JobChecks
+from harness.commands.sweeps.plan import JobChecks, SweepJob
 from harness.commands.sweeps.resume import explain_how_to_end, how_to_continue
 from harness.commands.sweeps.slurm_journal import (
     CLUSTER,
@@ -73,7 +73,7 @@ class SlurmSweep:
         self._support = self._directory / SUPPORT
         self._width = config.hydra.callbacks.report.width
 
-    def run(self, jobs: Sequence[Job], left: Sequence[Job], at_once: int | None) -> None:
+    def run(self, jobs: Sequence[SweepJob], left: Sequence[SweepJob], at_once: int | None) -> None:
         """Submit the jobs in `left` that are not queued yet, with their support jobs, and wait for the whole sweep."""
         cluster = read_cluster(self._directory)
         if not self._list_open_ids():  # only then may the sweep move to another cluster
@@ -83,20 +83,20 @@ class SlurmSweep:
         with states.set_variables({"SLURM_CLUSTERS": cluster}):
             self._submit_and_wait(jobs, left, at_once)
 
-    def _select_new(self, left: Sequence[Job]) -> list[Job]:
+    def _select_new(self, left: Sequence[SweepJob]) -> list[SweepJob]:
         """Return the jobs that are neither on Slurm nor finished. A search submits all its jobs."""
         entries = journal.read(self._directory)
         covered = {number for number, entry in entries.items() if entry.is_open or entry.status == "finished"}
         return [job for job in left if self._is_search or job.number not in covered]
 
-    def _note_resources(self, new: Sequence[Job]) -> None:
+    def _note_resources(self, new: Sequence[SweepJob]) -> None:
         if not self._launcher.params["cpus_per_task"] and any(job.needs.cpus for job in new):
             Terminal().say(f"note: {ONE_CPU}")
         num_tasks = self._launcher.params["nodes"] * self._launcher.params["tasks_per_node"]
         if new and num_tasks > 1 and not any(job.needs.ranks for job in new):
             Terminal().say(f"note: {_ONE_TASK}")
 
-    def _submit_and_wait(self, jobs: Sequence[Job], left: Sequence[Job], at_once: int | None) -> None:
+    def _submit_and_wait(self, jobs: Sequence[SweepJob], left: Sequence[SweepJob], at_once: int | None) -> None:
         """Submit and wait. After a signal or a refusal, tell the user what has become of the jobs on Slurm."""
         new = self._select_new(left)
         earlier_ids = {job.job_id for job in self._list_jobs() if not job.is_open}
@@ -137,10 +137,10 @@ class SlurmSweep:
         num_jobs = max(1, len(job_ids) // 2)  # Slurm may still count one round when the next is submitted
         return "so repeat the search " + (f"with hydra.sweeper.n_jobs={num_jobs}" if job_ids else "later")
 
-    def _submit_runs(self, jobs: Sequence[Job], at_once: int | None) -> None:
+    def _submit_runs(self, jobs: Sequence[SweepJob], at_once: int | None) -> None:
         """Submit jobs with equal resources as arrays. If only some may run at once, each array follows the last one."""
         copy = self._directory / COPY  # the sweep's copy of the calibration
-        arrays: dict[tuple[str, bool], list[Job]] = {}
+        arrays: dict[tuple[str, bool], list[SweepJob]] = {}
         for job in jobs:
             settings = fit_resources(self._launcher.params, job.needs.ranks, job.needs.gpus)
             resources = json.dumps(settings, sort_keys=True, default=str)
@@ -161,11 +161,11 @@ class SlurmSweep:
                 if is_limited:
                     after_batch = [f"afterany:{array_id}" for array_id in array_ids]
 
-    def _submit_array(self, jobs: Sequence[Job], after: Sequence[str]) -> list[str]:
+    def _submit_array(self, jobs: Sequence[SweepJob], after: Sequence[str]) -> list[str]:
         """Submit jobs with equal needs, and return the ids of their arrays. Slurm's limits may require several."""
         tasks = []
         for job in jobs:
-            entry = Ended(job.number, job.label, job.folder, "queued", 0.0, "")
+            entry = EndedJob(job.number, job.label, job.folder, "queued", 0.0, "")
             tasks.append(RunTask(self._launcher, self._directory, entry, [job]))
             # An earlier baseline is discarded, since the user's code may have changed.
             (self._directory / job.folder / baseline_jobs.FILE).unlink(missing_ok=True)
@@ -176,10 +176,10 @@ class SlurmSweep:
             array_ids.add(slurm_job.job_id.partition("_")[0])
         return sorted(array_ids)
 
-    def _submit_baselines(self, jobs: Sequence[Job], new: Sequence[Job]) -> None:
+    def _submit_baselines(self, jobs: Sequence[SweepJob], new: Sequence[SweepJob]) -> None:
         """Submit one job for each baseline that runs lack, unless a queued job already serves all of them."""
         entries = journal.read(self._directory)
-        groups: dict[str, list[Job]] = {}
+        groups: dict[str, list[SweepJob]] = {}
         for job in jobs:
             if job.needs.baseline and not job.refusal:
                 groups.setdefault(job.needs.baseline, []).append(job)
@@ -198,10 +198,10 @@ class SlurmSweep:
             self._submit_support(BaselineTask, name, label, lacking, after)
 
     def _submit_support(
-        self, kind: type[SupportTask], name: str, label: str, jobs: Sequence[Job], after: Sequence[str] = ()
+        self, kind: type[SupportTask], name: str, label: str, jobs: Sequence[SweepJob], after: Sequence[str] = ()
     ) -> str:
         """Submit a calibration or a baseline for some jobs, and return Slurm's id. Its own number is negative."""
-        entry = Ended(min(journal.read(self._support), default=0) - 1, label, name, "queued", 0.0, "")
+        entry = EndedJob(min(journal.read(self._support), default=0) - 1, label, name, "queued", 0.0, "")
         settings = fit_resources(self._launcher.params, most_gpus=max(job.needs.support_gpus for job in jobs))
         task = kind(self._launcher, self._support, entry, jobs)
         (slurm_job,) = submit(settings, [task], after)
@@ -213,14 +213,14 @@ class SlurmSweep:
         job_ids = [job.job_id for job in journal.read(self._support).values() if job.is_open and job.folder == name]
         return job_ids[-1] if job_ids else ""
 
-    def _list_jobs(self) -> list[Ended]:
+    def _list_jobs(self) -> list[EndedJob]:
         runs = sorted(journal.read(self._directory).values(), key=lambda job: job.number)
         return [*runs, *journal.read(self._support).values()]
 
     def _list_open_ids(self) -> list[str]:
         return [job.job_id for job in self._list_jobs() if job.is_open]
 
-    def _wait(self, waiting: Sequence[Ended]) -> None:
+    def _wait(self, waiting: Sequence[EndedJob]) -> None:
         """Print a line with each job's id, and wait. Print another line for each job once it has ended."""
         if not waiting:
             return
@@ -258,7 +258,7 @@ def launch_trials(launcher: Any, trials: Sequence[Sequence[str]], first_number: 
             worst = get_worst_objective()
             needs = Needs(gpus=find_most_gpus(config))
         label = varied.label(varied.parsed(overrides), sweep.hydra.callbacks.report.varies)
-        jobs.append(Job(number, overrides, str(folder), label, "", needs=needs))
+        jobs.append(SweepJob(number, overrides, str(folder), label, "", needs=needs))
     SlurmSweep(sweep, launcher, is_search=True).run(jobs, jobs, None)
     entries = journal.read(Path(sweep.hydra.sweep.dir))
     returned = []

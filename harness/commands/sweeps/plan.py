@@ -43,7 +43,7 @@ from harness.terminal.progress import Progress
 
 
 @dataclass(frozen=True)
-class Job:
+class SweepJob:
     """One job of a sweep.
 
     Args:
@@ -79,7 +79,7 @@ class Job:
 
 
 class JobChecks:
-    """Builds the jobs of a sweep as their runs would, and keeps the facts for each `Job` by its overrides.
+    """Builds the jobs of a sweep as their runs would, and keeps the facts for each `SweepJob` by its overrides.
 
     Args:
         sweep: the configuration of the sweep itself.
@@ -155,7 +155,7 @@ class JobChecks:
 
 def plan(
     sweep: DictConfig, loader: ConfigLoader, overrides: Sequence[str], saved: SavedSweep | None = None
-) -> list[Job]:
+) -> list[SweepJob]:
     """Return the jobs of a sweep by their numbers, and print a note if they differ in more than their swept values.
 
     Args:
@@ -220,7 +220,7 @@ def _continue_jobs(
     earlier: Sequence[SavedJob],
     fitted: Sequence[Fitted],
     overrides: Sequence[str],
-) -> list[Job]:
+) -> list[SweepJob]:
     """Return the jobs of a saved sweep, followed by the new ones."""
     # If nothing can run although all settings were typed again, the refusal says more than the difference would.
     has_all_keys = read_values(saved.typed).keys() <= read_values(overrides).keys()
@@ -257,7 +257,7 @@ def _continue_jobs(
     return jobs
 
 
-def _list_wanted_settings(sweep: DictConfig, jobs: Sequence[Job]) -> set[frozenset[str]]:
+def _list_wanted_settings(sweep: DictConfig, jobs: Sequence[SweepJob]) -> set[frozenset[str]]:
     """Return the overrides, without seeds, of the jobs that `hydra.sweeper.only_like` names; nothing if it is null."""
     numbers = sweep.hydra.sweeper.get("only_like")
     if numbers is None:
@@ -268,7 +268,7 @@ def _list_wanted_settings(sweep: DictConfig, jobs: Sequence[Job]) -> set[frozens
     return {drop_seed(jobs[number].overrides) for number in numbers}
 
 
-def _separate_repetition(job: Job, first_folders: dict[tuple[str, ...], str]) -> Job:
+def _separate_repetition(job: SweepJob, first_folders: dict[tuple[str, ...], str]) -> SweepJob:
     """Add the number to the folder of a job that repeats another, if `hydra.sweep.subdir` gives both the same one.
 
     Args:
@@ -281,7 +281,7 @@ def _separate_repetition(job: Job, first_folders: dict[tuple[str, ...], str]) ->
     return job
 
 
-def _require_runnable(jobs: Sequence[Job], noun: str = "job") -> None:
+def _require_runnable(jobs: Sequence[SweepJob], noun: str = "job") -> None:
     """Raise the most helpful refusal if all jobs are refused."""
     if all(job.refusal for job in jobs):
         job = next((job for job in jobs if "did you mean" in job.refusal), jobs[0])
@@ -375,7 +375,7 @@ def _explain_problems(sweep: DictConfig, fitted: Sequence[Fitted[Mapping[str, st
     return [f"the default problem is {problems}, so they are ranked apart: add problem={common} to compare them all"]
 
 
-def _make_job(checks: JobChecks, number: int, fitted: Fitted, folder: str = "") -> Job:
+def _make_job(checks: JobChecks, number: int, fitted: Fitted, folder: str = "") -> SweepJob:
     """Return the job of a combination. If it has no folder yet and cannot be composed, it gets the default name."""
     sweep = checks.sweep
     overrides = parsed(fitted.overrides)
@@ -385,7 +385,7 @@ def _make_job(checks: JobChecks, number: int, fitted: Fitted, folder: str = "") 
     default_folder = folder_name(number, choices(sweep, fitted.overrides), settings.get("seed", sweep.seed), varied)
     folder = folder or checks.find_folder(fitted.overrides, number) or default_folder
     runs_alone = checks.runs_alone.get(fitted.overrides, True)
-    job = Job(number, list(fitted.overrides), folder, label(overrides, varies), fitted.refusal, runs_alone)
+    job = SweepJob(number, list(fitted.overrides), folder, label(overrides, varies), fitted.refusal, runs_alone)
     job = replace(job, measures_cores=checks.measures_cores.get(fitted.overrides, False))
     job = replace(job, inherited=checks.inherited.get(fitted.overrides, ()))
     avoids_devices = checks.avoids_devices.get(fitted.overrides, False)

@@ -31,7 +31,7 @@ from harness.settings.mistakes import MISTAKES
 type Compose = Callable[[Sequence[str]], AbstractContextManager[DictConfig]]
 
 
-class Finished(NamedTuple):
+class FinishedJob(NamedTuple):
     """A job that has finished, or will go on from a checkpoint, with the settings that its sweep gave it."""
 
     overrides: Sequence[str]
@@ -50,7 +50,7 @@ class Siblings:
         self._saved = saved
         self._jobs = jobs
         self._compose = compose
-        self._nearest: dict[frozenset[str], Finished] = {}  # by the overrides of a job, without its seed
+        self._nearest: dict[frozenset[str], FinishedJob] = {}  # by the overrides of a job, without its seed
         self._problems: dict[tuple[str, ...], str] = {}  # today's problem, by the options that a job names
         self._outdated: dict[Path, list[str]] = {}  # the results of `_list_outdated`, by the sibling's folder
 
@@ -96,9 +96,9 @@ class Siblings:
         return [format_sibling(sibling.folder, differing)]
 
     @cached_property
-    def _by_row(self) -> dict[frozenset[str], Finished]:
+    def _by_row(self) -> dict[frozenset[str], FinishedJob]:
         """The first job with lasting settings for each set of overrides, apart from the seed."""
-        by_row: dict[frozenset[str], Finished] = {}
+        by_row: dict[frozenset[str], FinishedJob] = {}
         entries = journal.read(self._saved.directory)
         for number, job in enumerate(self._jobs):
             row = drop_seed(job.overrides)
@@ -108,18 +108,18 @@ class Siblings:
             if row in by_row or not (status == "finished" or goes_on):
                 continue
             with suppress(UserError):  # a job with `tracking=none` has no manifest
-                finished = Finished(job.overrides, folder, Record(folder).manifest())
+                finished = FinishedJob(job.overrides, folder, Record(folder).manifest())
                 if "id" in finished.manifest and not self._was_changed_alone(finished):
                     by_row[row] = finished
         return by_row
 
-    def _was_changed_alone(self, job: Finished) -> bool:
+    def _was_changed_alone(self, job: FinishedJob) -> bool:
         """Return whether a job was resumed without its sweep, and with other settings."""
         arguments = [self._saved.command.move_paths(word) for word in job.manifest.get("arguments", ())]
         changed = list_changed_overrides([*list_option_overrides(job.manifest), *job.overrides], arguments)
         return bool(job.manifest.get("changes")) or any(map(decides_runs, changed))
 
-    def _find_nearest(self, overrides: Sequence[str]) -> Finished | None:
+    def _find_nearest(self, overrides: Sequence[str]) -> FinishedJob | None:
         row = drop_seed(overrides)
         if row in self._by_row or not self._by_row:
             return self._by_row.get(row)
@@ -141,7 +141,7 @@ class Siblings:
                 self._problems[options] = config.hydra.runtime.choices.get("problem")
         return self._problems[options]
 
-    def _list_outdated(self, sibling: Finished) -> list[str]:
+    def _list_outdated(self, sibling: FinishedJob) -> list[str]:
         """Return the keys of the settings in which a job has had other defaults than it would get today."""
         if sibling.folder not in self._outdated:
             self._outdated[sibling.folder] = []

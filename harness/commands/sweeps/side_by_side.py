@@ -15,15 +15,15 @@ from rich.console import Console
 
 from harness.commands.job_server import start_job_server
 from harness.commands.sweeps import journal
-from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.journal import EndedJob
 from harness.commands.sweeps.lines import print_job
-from harness.commands.sweeps.plan import Job
+from harness.commands.sweeps.plan import SweepJob
 from harness.environment.process_pool import ProcessDied, ProcessPool
 from harness.records.record import Record, has_run
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 
-LaunchJob = Callable[[Job], JobReturn]
+LaunchJob = Callable[[SweepJob], JobReturn]
 
 STOP_S = 30.0  # the time that interrupted jobs get to write their records
 SAVE_S = 3600.0  # that time for a job that runs alone, which may have to finish a step and save a checkpoint
@@ -31,7 +31,7 @@ _DIED = "its process {}: see its log.txt, or resume the sweep with hydra.sweeper
 
 
 def run_side_by_side(
-    config: DictConfig, launch_job: LaunchJob, jobs: Sequence[Job], cores: list[int], order: Sequence[int] = ()
+    config: DictConfig, launch_job: LaunchJob, jobs: Sequence[SweepJob], cores: list[int], order: Sequence[int] = ()
 ) -> list[JobReturn]:
     """Run jobs on these cores, print a line for each in order, and return the results of those that did not die.
 
@@ -66,14 +66,14 @@ def run_side_by_side(
     return returned
 
 
-def _record_death(directory: Path, job: Job, death: ProcessDied) -> None:
+def _record_death(directory: Path, job: SweepJob, death: ProcessDied) -> None:
     """Mark a job as failed, in the sweep's journal and in its own record."""
     folder = directory / job.folder
     folder.mkdir(parents=True, exist_ok=True)
     record = Record(folder)
     if has_run(folder) and record.summary()["run/status"] == "running":
         record.finish({}, "failed", str(death))
-    journal.add(directory, Ended(job.number, job.label, job.folder, "failed", death.took_s, str(death)))
+    journal.add(directory, EndedJob(job.number, job.label, job.folder, "failed", death.took_s, str(death)))
 
 
 @contextmanager

@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from harness.commands.slurm.states import FORGOTTEN, State, ask_states, set_variables
+from harness.commands.slurm.states import FORGOTTEN, JobState, ask_states, set_variables
 from harness.commands.sweeps import journal
-from harness.commands.sweeps.journal import Ended, Status
+from harness.commands.sweeps.journal import EndedJob, Status
 
 SUPPORT = "support"  # the folder in a sweep with the journal and the logs of its calibration and its baselines
 CLUSTER = ".slurm_cluster"  # the file in a sweep with the SLURM_CLUSTERS of its jobs; it is empty if that was unset
@@ -19,14 +19,14 @@ def read_cluster(directory: Path) -> str:
     return file.read_text(encoding="utf-8") if file.is_file() else os.environ.get("SLURM_CLUSTERS", "")
 
 
-def ask_about_sweep(directory: Path) -> dict[str, State]:
+def ask_about_sweep(directory: Path) -> dict[str, JobState]:
     """Return by Slurm's id the states of a sweep's open jobs, which are those that Slurm may still have. Ask once."""
     jobs = [*journal.read(directory).values(), *journal.read(directory / SUPPORT).values()]
     with set_variables({"SLURM_CLUSTERS": read_cluster(directory)}):
         return ask_states([job.job_id for job in jobs if job.is_open], directory.stat().st_uid)
 
 
-def read_jobs(directory: Path, states: Mapping[str, State]) -> dict[int, Ended]:
+def read_jobs(directory: Path, states: Mapping[str, JobState]) -> dict[int, EndedJob]:
     """Return a journal with the states that Slurm has reported, in which lost jobs have failed. Nothing is written.
 
     The journal is read after Slurm's answer, since a job writes its line before Slurm sees its end.
@@ -39,7 +39,7 @@ def read_jobs(directory: Path, states: Mapping[str, State]) -> dict[int, Ended]:
     return jobs
 
 
-def _apply_state(job: Ended, state: State, sweep: Path) -> Ended:
+def _apply_state(job: EndedJob, state: JobState, sweep: Path) -> EndedJob:
     """Return an open job's entry as Slurm sees it. If Slurm has ended the job, the entry is failed and settled."""
     if state.is_alive:
         status: Status = "running" if state.text.startswith(("RUNNING", "COMPLETING")) else "queued"

@@ -19,9 +19,9 @@ from harness.calibration.in_use import share_calibration
 from harness.commands.slurm.submitting import TIME_LIMIT
 from harness.commands.sweeps import baseline_jobs, journal
 from harness.commands.sweeps.job import share_claims_of_sweep
-from harness.commands.sweeps.journal import Ended, Status
+from harness.commands.sweeps.journal import EndedJob, Status
 from harness.commands.sweeps.log import LOG, redirect_output
-from harness.commands.sweeps.plan import Job
+from harness.commands.sweeps.plan import SweepJob
 from harness.environment.hidden import scrubbed
 from harness.environment.interrupts import interrupt
 from harness.environment.user_signals import as_sigterm
@@ -44,7 +44,7 @@ class Task(ABC):
         jobs: the jobs of the sweep that it runs or serves.
     """
 
-    def __init__(self, launcher: Any, directory: Path, entry: Ended, jobs: Sequence[Job]) -> None:
+    def __init__(self, launcher: Any, directory: Path, entry: EndedJob, jobs: Sequence[SweepJob]) -> None:
         self._launcher = launcher
         self._directory = directory
         self._entry = entry
@@ -84,7 +84,7 @@ class Task(ABC):
     @abstractmethod
     def _work(self) -> None: ...
 
-    def _launch(self, launcher: Any, job: Job, *overrides: str) -> Any:
+    def _launch(self, launcher: Any, job: SweepJob, *overrides: str) -> Any:
         """Run a job in this process. The launcher takes its overrides, its folder's key, number and id, and a state."""
         return launcher([*job.for_launcher(), *overrides], "hydra.sweep.dir", job.number, "", self._hydra_state)
 
@@ -122,7 +122,7 @@ class SupportTask(Task):
     def _measure(self) -> str:
         """Do the work, and return its result in a few words."""
 
-    def _call_as(self, job: Job, function: Callable[[DictConfig], Any], *overrides: str) -> Any:
+    def _call_as(self, job: SweepJob, function: Callable[[DictConfig], Any], *overrides: str) -> Any:
         """Call a function with a job's configuration. Hydra writes no file for it, and runs no callback."""
 
         def call(config: DictConfig) -> Any:

@@ -17,10 +17,10 @@ from harness.commands.sweeps import journal, shared_training
 from harness.commands.sweeps.changed_files import explain_changed_files
 from harness.commands.sweeps.cores import choose_cores, find_overwritten_file
 from harness.commands.sweeps.job import is_local
-from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.journal import EndedJob
 from harness.commands.sweeps.launchers import is_slurm
 from harness.commands.sweeps.lines import print_job
-from harness.commands.sweeps.plan import Job, choices, plan
+from harness.commands.sweeps.plan import SweepJob, choices, plan
 from harness.commands.sweeps.resume import begin, extend, how_to_continue
 from harness.commands.sweeps.saved import HYDRA_FILE, SavedJob, SavedSweep
 from harness.commands.sweeps.side_by_side import LaunchJob, run_side_by_side
@@ -107,7 +107,7 @@ def _check_cluster(config: DictConfig, directory: Path) -> None:
             Terminal().say(f"note: hydra.launcher.nodes was {before}, and is {now}: each number of hosts has its rows")
 
 
-def _describe_jobs(jobs: Sequence[Job]) -> list[SavedJob]:
+def _describe_jobs(jobs: Sequence[SweepJob]) -> list[SavedJob]:
     return [SavedJob(job.overrides, job.folder) for job in jobs]
 
 
@@ -115,7 +115,7 @@ def _read_runs_dir(config: DictConfig) -> Path:
     return Path(str(OmegaConf.select(config, "runs_dir", default="runs", throw_on_resolution_failure=False)))
 
 
-def _find_finished(directory: Path, jobs: Sequence[Job]) -> dict[int, Ended]:
+def _find_finished(directory: Path, jobs: Sequence[SweepJob]) -> dict[int, EndedJob]:
     """Return the finished jobs by their numbers, each with the label that it has in the present command.
 
     Raises:
@@ -134,7 +134,9 @@ def _find_finished(directory: Path, jobs: Sequence[Job]) -> dict[int, Ended]:
     return finished
 
 
-def _extend(saved: SavedSweep, arguments: Sequence[str], jobs: Sequence[Job], finished: Mapping[int, Ended]) -> None:
+def _extend(
+    saved: SavedSweep, arguments: Sequence[str], jobs: Sequence[SweepJob], finished: Mapping[int, EndedJob]
+) -> None:
     """Save the larger command, and the labels that the finished jobs have in it."""
     extend(saved, arguments, _describe_jobs(jobs))
     for number, ended in journal.read(saved.directory).items():
@@ -145,7 +147,7 @@ def _extend(saved: SavedSweep, arguments: Sequence[str], jobs: Sequence[Job], fi
         Terminal().say(f"note: the sweep in {shown(saved.directory)} grows from {num_earlier} to {len(jobs)} jobs")
 
 
-def _report_skipped_jobs(config: DictConfig, jobs: Sequence[Job], finished: Mapping[int, Ended]) -> None:
+def _report_skipped_jobs(config: DictConfig, jobs: Sequence[SweepJob], finished: Mapping[int, EndedJob]) -> None:
     directory = Path(config.hydra.sweep.dir)
     for job in jobs:
         if job.number in finished:
@@ -159,9 +161,9 @@ def _launch_jobs(
     loader: ConfigLoader,
     launcher: Launcher,
     launch_job: LaunchJob | None,
-    jobs: Sequence[Job],
+    jobs: Sequence[SweepJob],
     at_once: int | None,
-    finished: Mapping[int, Ended],
+    finished: Mapping[int, EndedJob],
     holds_devices: bool,
 ) -> list[JobReturn]:
     """Run the jobs that are left. Slurm gets them all; otherwise a pool takes those it can, and `launcher` the rest."""
@@ -207,7 +209,7 @@ def _launch_jobs(
     return returned
 
 
-def _choose_pool_cores(config: DictConfig, jobs: Sequence[Job], at_once: int | None) -> list[int]:
+def _choose_pool_cores(config: DictConfig, jobs: Sequence[SweepJob], at_once: int | None) -> list[int]:
     """Return the cores on which some of these jobs run side by side; none if all have to run in turn."""
     cores = choose_cores(config, sum(not job.runs_alone for job in jobs))[:at_once]
     if len(cores) < 2:
@@ -219,14 +221,14 @@ def _choose_pool_cores(config: DictConfig, jobs: Sequence[Job], at_once: int | N
     return cores
 
 
-def _refuse(config: DictConfig, job: Job) -> None:
+def _refuse(config: DictConfig, job: SweepJob) -> None:
     """Report a job that cannot run, in its folder and on the console."""
     directory = Path(config.hydra.sweep.dir)
     folder = directory / job.folder
     folder.mkdir(parents=True, exist_ok=True)
     if choices(config, job.overrides)["tracking"] != "none":
         Record(folder).refuse(settings_of(parsed(job.overrides)), job.refusal)
-    ended = Ended(job.number, job.label, job.folder, "refused", 0.0, job.refusal)
+    ended = EndedJob(job.number, job.label, job.folder, "refused", 0.0, job.refusal)
     journal.add(directory, ended)
     print_job(directory, ended, config.hydra.callbacks.report.width)
 

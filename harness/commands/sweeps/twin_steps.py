@@ -12,7 +12,7 @@ from hydra.core.config_loader import ConfigLoader
 from omegaconf import DictConfig
 
 from harness.commands.sweeps.log import LOG, redirect_output
-from harness.commands.sweeps.plan import Job, JobChecks
+from harness.commands.sweeps.plan import JobChecks, SweepJob
 from harness.data_files.writes import watch_writes
 from harness.records.canonical import digest
 from harness.runner.build import build_setup
@@ -24,7 +24,7 @@ from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 
 
-def time_twins(config: DictConfig, loader: ConfigLoader, jobs: Sequence[Job]) -> list[Job]:
+def time_twins(config: DictConfig, loader: ConfigLoader, jobs: Sequence[SweepJob]) -> list[SweepJob]:
     """Time the steps of the twins among some jobs, and return all jobs. What the timing prints goes to the sweep's log.
 
     A twin whose step could not be timed will try again and report the reason, so it now has to run alone.
@@ -46,7 +46,7 @@ def time_twins(config: DictConfig, loader: ConfigLoader, jobs: Sequence[Job]) ->
     return [replace(job, runs_alone=True) if job.number in untimed else job for job in jobs]
 
 
-def _time_job(checks: JobChecks, job: Job, successes: dict[str, bool]) -> bool:
+def _time_job(checks: JobChecks, job: SweepJob, successes: dict[str, bool]) -> bool:
     """Prepare a twin as its run would, and return whether it has all its steps.
 
     Args:
@@ -68,7 +68,7 @@ def _time_job(checks: JobChecks, job: Job, successes: dict[str, bool]) -> bool:
         return False
 
 
-def _identify_twin(setup: Setup, job: Job) -> str:
+def _identify_twin(setup: Setup, job: SweepJob) -> str:
     """Return a key that twins share if they have equal components, and equal settings apart from the seed."""
     overrides = [override for override in job.overrides if not override.lstrip("+").startswith("seed=")]
     components = [setup.problem, setup.algorithm, setup.data]

@@ -25,7 +25,7 @@ from typing import Any
 
 from harness.commands.tune.executing import as_overrides
 from harness.commands.tune.ranking import join_clocks, rank_runs, read_final_runs
-from harness.commands.tune.study import Winner
+from harness.commands.tune.study import BestRow
 from harness.compare.grouping.statistics import Interval, geometric_mean
 from harness.compare.ranking.best_baseline import TUNED
 from harness.compare.ranking.lines import TARGET, Line
@@ -52,7 +52,7 @@ Entry = dict[str, Any]
 
 
 @dataclass(frozen=True)
-class Measured:
+class MeasuredRow:
     """A row's best settings, with the results of their runs with fresh seeds, which the search has not used.
 
     Args:
@@ -60,7 +60,7 @@ class Measured:
         line: their results in the ranking; None for the baseline, and for a row without runs.
     """
 
-    winner: Winner
+    winner: BestRow
     runs: Sequence[Run]
     line: Line | None = None
 
@@ -106,7 +106,7 @@ class Measured:
         return geometric_mean(self.samples(key))
 
 
-class Contest:
+class TunedRows:
     """The tuned rows of one problem and clock, which are ranked against each other.
 
     Args:
@@ -118,9 +118,9 @@ class Contest:
         table: the ranking of the rows; None if none has a run.
     """
 
-    def __init__(self, winners: Sequence[Winner], slurm_overrides: Sequence[str] = ()) -> None:
+    def __init__(self, winners: Sequence[BestRow], slurm_overrides: Sequence[str] = ()) -> None:
         self._slurm_overrides = slurm_overrides
-        measured = [Measured(winner, read_final_runs(winner)) for winner in winners]
+        measured = [MeasuredRow(winner, read_final_runs(winner)) for winner in winners]
         rows = [row for row in measured if not row.winner.row.case.is_sequential]
         (self.sequential,) = (row for row in measured if row.winner.row.case.is_sequential)
         self.baseline = self.sequential if self.sequential.summaries else None
@@ -137,7 +137,7 @@ class Contest:
         assert self.table is not None
         return contests.Contest({}, self.table.lines, TARGET, self.table.design, joins_variants=False)
 
-    def entry(self, row: Measured) -> Entry:
+    def entry(self, row: MeasuredRow) -> Entry:
         """Return a row as the dictionary that --json writes. Missing values are None."""
         winner = row.winner
         setup = row.winner.row.setup
@@ -171,7 +171,7 @@ class Contest:
                     summary |= {**Speedup(run, baselines[run.seed]).summarize(), TUNED: True}
                 record.finish(summary, run.summary["run/status"])
 
-    def _describe_verdicts(self, row: Measured) -> Entry:
+    def _describe_verdicts(self, row: MeasuredRow) -> Entry:
         line = row.line
         if line is None:
             return {"ties_with_best": False, "loses_to_baseline": self.baseline is not None, "outcome": LOST}
@@ -190,12 +190,12 @@ class Contest:
         }
 
 
-def rank_winners(of_problem: Sequence[Contest]) -> Table | None:
+def rank_winners(of_problem: Sequence[TunedRows]) -> Table | None:
     """Return the table of one problem's contests, which differ in their clock; None if no row has a run."""
     return join_clocks([contest.table for contest in of_problem if contest.table])
 
 
-def command(winner: Winner, slurm_overrides: Sequence[str] = ()) -> str:
+def command(winner: BestRow, slurm_overrides: Sequence[str] = ()) -> str:
     """Return the command that repeats a winner's run with its first seed."""
     case = winner.row.case
     folders = [f"--config-dir={shown(Path(case.config_dir))}"] if case.config_dir else []
@@ -205,7 +205,7 @@ def command(winner: Winner, slurm_overrides: Sequence[str] = ()) -> str:
     return f"{typed('run')} {shlex.join(arguments)}"
 
 
-def describe_repeating_call(winner: Winner) -> str:
+def describe_repeating_call(winner: BestRow) -> str:
     """Return the call in Python that repeats a winner's run: the tuning's own, with one value for each setting."""
     row = winner.row
     of_row = ("algorithm=", "hardware=", "hardware.num_workers=")
@@ -213,7 +213,7 @@ def describe_repeating_call(winner: Winner) -> str:
     return describe_call("run", merge_overrides(of_winner, _list_winning_settings(winner)))
 
 
-def _list_winning_settings(winner: Winner) -> list[str]:
+def _list_winning_settings(winner: BestRow) -> list[str]:
     """Return the overrides that turn a row of a tuning into its winner's run with the first seed."""
     seed, *_ = winner.runs  # the keys are the seeds
     settings = winner.row.setup.settings
@@ -230,7 +230,7 @@ def _list_winning_settings(winner: Winner) -> list[str]:
     return [*overrides, "baseline=tuned"]
 
 
-def why_not(row: Measured) -> str:
+def why_not(row: MeasuredRow) -> str:
     """Return why a row has no time to the target."""
     if not row.winner.runs:
         return why_missed(row.winner.tuned, row.winner.row.setup)
@@ -238,7 +238,7 @@ def why_not(row: Measured) -> str:
     return errors[0] if errors else "no run with a fresh seed reached and held the target: choose an easier target"
 
 
-def _describe_times(row: Measured) -> Entry:
+def _describe_times(row: MeasuredRow) -> Entry:
     entry = _flatten_interval("time_to_target", row.mean() if row.summaries else None, "_s")
     for name in ("epochs", "steps"):
         entry[f"{name}_to_target"] = row.mean(f"stat/{name}_to_target").value if row.summaries else None
@@ -248,7 +248,7 @@ def _describe_times(row: Measured) -> Entry:
     return entry | {"runs": [run.record for run in row.winner.runs.values() if run.record]}
 
 
-def _describe_speedups(row: Measured) -> Entry:
+def _describe_speedups(row: MeasuredRow) -> Entry:
     entry = _flatten_interval("speedup", row.speedups.get("time_to_target"))
     for key, name in (("statistical_efficiency", "statistical_efficiency"), ("throughput_speedup", "throughput")):
         entry[key] = row.speedups[name].value if row.speedups else None

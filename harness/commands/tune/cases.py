@@ -81,7 +81,7 @@ class Case:
 
 
 @dataclass(frozen=True)
-class Row:
+class TuningRow:
     """One algorithm on one machine and number of workers, or a sequential baseline.
 
     Args:
@@ -128,7 +128,7 @@ def rows_of(
     hidden: Sequence[str] = (),
     restore: Callable[[Case], Case] | None = None,
     tunes_batch: bool = False,
-) -> tuple[list[Row], list[str]]:
+) -> tuple[list[TuningRow], list[str]]:
     """Return the rows of a command line, and notes on the settings and combinations that are left out.
 
     Args:
@@ -141,11 +141,11 @@ def rows_of(
     """
     everything = _expand_settings(settings)
     common = set.intersection(*map(set, everything))
-    rows: dict[str, Row] = {}
+    rows: dict[str, TuningRow] = {}
     refused: dict[str, str] = {}
     folder = str(config_dir.absolute()) if config_dir else None
 
-    def make_row(overrides: Sequence[str], _: int) -> Row:
+    def make_row(overrides: Sequence[str], _: int) -> TuningRow:
         distinctive = [word for word in overrides if word not in common]
         case = Case(tuple(overrides), folder, tuple(hidden))
         return _build_row(restore(case) if restore else case, distinctive, keys, tunes_batch)
@@ -169,14 +169,14 @@ def rows_of(
     return list(rows.values()), [*explain_omissions(fitted), *left_out]
 
 
-def baselines_of(rows: Sequence[Row]) -> list[Row]:
+def baselines_of(rows: Sequence[TuningRow]) -> list[TuningRow]:
     """Return the sequential runs to tune: one for each problem, machine and optimizer of the rows."""
     return [baseline for baseline, _ in group_by_baseline(rows)]
 
 
-def group_by_baseline(rows: Sequence[Row]) -> list[tuple[Row, list[Row]]]:
+def group_by_baseline(rows: Sequence[TuningRow]) -> list[tuple[TuningRow, list[TuningRow]]]:
     """Return each sequential run to tune with the rows that it matches, in the order of their numbers of workers."""
-    groups: dict[object, tuple[Row, list[Row]]] = {}
+    groups: dict[object, tuple[TuningRow, list[TuningRow]]] = {}
     for row in sorted(rows, key=lambda row: row.setup.num_workers):
         sequential = make_matching_baseline(row.setup)
         kind = (  # what tells baselines apart; the rate and the batch size are left out, since they are tuned
@@ -188,7 +188,8 @@ def group_by_baseline(rows: Sequence[Row]) -> list[tuple[Row, list[Row]]]:
         if key not in groups:
             case = replace(row.case, is_sequential=True)
             cheap = _find_cheapest_case(case, row.setup) if sequential.problem.kernel is None else case
-            groups[key] = Row(case, cheap, row.setup, row.varied, pose_baseline_question(row.setup, case, cheap)), []
+            question = pose_baseline_question(row.setup, case, cheap)
+            groups[key] = TuningRow(case, cheap, row.setup, row.varied, question), []
         _, matched = groups[key]
         matched.append(row)
     return list(groups.values())
@@ -215,7 +216,7 @@ def _expand_settings(settings: Sequence[str]) -> list[list[str]]:
     return expanded
 
 
-def _build_row(case: Case, distinctive: Sequence[str], keys: Sequence[str], tunes_batch: bool) -> Row:
+def _build_row(case: Case, distinctive: Sequence[str], keys: Sequence[str], tunes_batch: bool) -> TuningRow:
     """Check that a case can be tuned, and return its row. `distinctive` are the overrides that not all rows have."""
     config = case.config()
     setup, _ = set_up_trial(config)
@@ -233,7 +234,7 @@ def _build_row(case: Case, distinctive: Sequence[str], keys: Sequence[str], tune
     # A batch size of 1 selects the problem's native kernel, which has another baseline.
     least_batch = 1 if setup.problem.kernel is None else 2
     question = Question(case, cheap, algorithm.learning_rate, starts, compute_step_epochs(setup), least_batch)
-    return Row(case, cheap, setup, _drop_keys(distinctive, "algorithm", "hardware", WORKERS), question)
+    return TuningRow(case, cheap, setup, _drop_keys(distinctive, "algorithm", "hardware", WORKERS), question)
 
 
 def _has_free_batch(case: Case, setup: Setup) -> bool:

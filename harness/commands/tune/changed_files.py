@@ -4,7 +4,7 @@ import json
 from collections.abc import Sequence
 from pathlib import Path
 
-from harness.commands.tune.cases import Row
+from harness.commands.tune.cases import TuningRow
 from harness.commands.tune.journal import Journal
 from harness.errors import UserError
 from harness.records.changed_files import FileChanges
@@ -14,7 +14,7 @@ from harness.runner.input_files import collect_dependencies, name_files
 from harness.settings.folders import TUNING_FILE, shown
 
 
-def check_files(rows: Sequence[Row], folder: Path) -> list[str]:
+def check_files(rows: Sequence[TuningRow], folder: Path) -> list[str]:
     """Return a note if the trials' files have changed. Before the first trial, record their stamps for that check.
 
     Raises:

@@ -15,7 +15,7 @@ from harness.commands.slurm.resources import fit_resources
 from harness.commands.slurm.submitting import ONE_CPU, needs_cpus
 from harness.commands.sweeps.launchers import is_slurm
 from harness.commands.sweeps.plan import combinations
-from harness.commands.tune.cases import Row
+from harness.commands.tune.cases import TuningRow
 from harness.commands.tune.executing import run_trial
 from harness.commands.tune.pool import compose_launcher
 from harness.settings.composing import composed, quoted
@@ -23,7 +23,7 @@ from harness.settings.mistakes import MISTAKES
 from harness.tuning.trials import Result, Trial
 
 
-class Cluster:
+class SlurmCluster:
     """Slurm, with the settings that a configuration gives Hydra's launcher."""
 
     def __init__(self, config: DictConfig) -> None:
@@ -45,7 +45,7 @@ class Cluster:
         folder = Path(str(config.runs_dir)).expanduser()  # the tuning has no folder before it has rows
         return lambda function: dict(self._call_all(folder, [function]))[0]  # the results by index; 0 is the only one
 
-    def list_notes(self, rows: Sequence[Row]) -> list[str]:
+    def list_notes(self, rows: Sequence[TuningRow]) -> list[str]:
         """Return a note if the launcher's default of one CPU limits the workers of some rows."""
         is_limited = not self._hydra.launcher.cpus_per_task and any(needs_cpus(row.setup) for row in rows)
         return [ONE_CPU] if is_limited else []

@@ -12,10 +12,10 @@ from typing import Any
 
 from harness.commands.slurm.calls import JobLost
 from harness.commands.tune import lines, pool
-from harness.commands.tune.answer import Contest, Entry
-from harness.commands.tune.cases import Case, Row, rows_of
+from harness.commands.tune.answer import Entry, TunedRows
+from harness.commands.tune.cases import Case, TuningRow, rows_of
 from harness.commands.tune.changed_files import check_files
-from harness.commands.tune.cluster import Cluster
+from harness.commands.tune.cluster import SlurmCluster
 from harness.commands.tune.ending import print_ending
 from harness.commands.tune.folder import begin, read_arguments
 from harness.commands.tune.forecast import Forecast
@@ -25,9 +25,9 @@ from harness.commands.tune.recipe_option import USUAL_FOLDER
 from harness.commands.tune.recipe_rows import add_recipe_settings, check_recipe_rows
 from harness.commands.tune.recipe_schedule import WITHOUT_SCHEDULE, list_scheduled_rows, replace_schedule
 from harness.commands.tune.recipes import write_recipes
-from harness.commands.tune.repeats import Repeats
-from harness.commands.tune.scaling import Scaling, scalings
-from harness.commands.tune.stored_rows import StoredRows, list_default_problems
+from harness.commands.tune.repeats import LongestTrials
+from harness.commands.tune.scaling import ScalingRows, scalings
+from harness.commands.tune.stored_rows import ResumedRows, list_default_problems
 from harness.commands.tune.study import grouped, study
 from harness.commands.tune.targets import take_targets
 from harness.commands.unneeded_devices import hide_devices_from_runs, needs_devices
@@ -57,7 +57,7 @@ from harness.tuning.trials import RATE, Result, Search, Trial, driven, together
 RESULTS = "results.json"
 REPORT = "report.html"
 
-Answered = tuple[Contest, list[Scaling]]  # the ranking of one problem and clock, and how its algorithms scale
+Answered = tuple[TunedRows, list[ScalingRows]]  # the ranking of one problem and clock, and how its algorithms scale
 
 
 def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tuple[list[Entry], bool]:
@@ -73,7 +73,7 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
     settings = [setting for setting in given.settings if not of_hydra(setting)]
     hide_devices_from_runs(list(map(quoted, settings)), partial(composed, config_dir=given.config_dir))
     keys = _list_tuned_keys(given.tune)
-    cluster = Cluster.chosen_by(list(filter(of_hydra, given.settings)))
+    cluster = SlurmCluster.chosen_by(list(filter(of_hydra, given.settings)))
     with ExitStack() as stack:
         stack.callback(forget_last_problem)
         keeps_files = "tracking=none" not in settings
@@ -83,7 +83,7 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
             hidden.append(f"runs_dir={stack.enter_context(temporary)}")
         # Make the rows, on a compute node if they depend on its hardware.
         is_for_recipe = given.recipe and (folder is None or "--recipe" in read_arguments(folder)["arguments"])
-        restore = StoredRows(folder).restore if folder else None
+        restore = ResumedRows(folder).restore if folder else None
         tunes_batch = read_arguments(folder)[TUNES_BATCH] if folder else not given.recipe  # a recipe lists its batches
         list_rows = partial(
             rows_of, keys=keys, config_dir=given.config_dir, hidden=hidden, restore=restore, tunes_batch=tunes_batch
@@ -139,11 +139,13 @@ def _list_tuned_keys(flags: Sequence[str]) -> list[str]:
 
 
 def _make_rows(
-    settings: Sequence[str], list_rows: Callable[[Sequence[str]], tuple[list[Row], list[str]]], is_for_recipe: bool
-) -> tuple[list[Row], list[str], bool]:
+    settings: Sequence[str],
+    list_rows: Callable[[Sequence[str]], tuple[list[TuningRow], list[str]]],
+    is_for_recipe: bool,
+) -> tuple[list[TuningRow], list[str], bool]:
     """Return the rows, the notes on what was left out, and whether --recipe has replaced a learning rate schedule."""
 
-    def make_rows(overrides: Sequence[str]) -> list[Row]:
+    def make_rows(overrides: Sequence[str]) -> list[TuningRow]:
         return list_rows(overrides)[0]
 
     if is_for_recipe:  # any other tuning keeps its rows
@@ -155,12 +157,12 @@ def _make_rows(
     return rows, refused, bool(scheduled)
 
 
-def _drop_data(rows: Sequence[Row], *others: Any) -> tuple:
+def _drop_data(rows: Sequence[TuningRow], *others: Any) -> tuple:
     """Return the result of `_make_rows` without the loaded data, which may be too large or impossible to pickle."""
     return [replace(row, setup=replace(row.setup, problem=row.setup.problem.without_data())) for row in rows], *others
 
 
-def _prepare(rows: Sequence[Row], folder: Path) -> list[str]:
+def _prepare(rows: Sequence[TuningRow], folder: Path) -> list[str]:
     """Check the tuning's files, and let twins time their steps while the cores are idle. Return lines to print."""
     messages = [f"note: {note}" for note in check_files(rows, folder)]
     for row in rows:
@@ -172,16 +174,16 @@ def _prepare(rows: Sequence[Row], folder: Path) -> list[str]:
 
 
 def _run_study(
-    rows: Sequence[Row], options: Namespace, folder: Path, progress: Progress, cluster: Cluster | None
+    rows: Sequence[TuningRow], options: Namespace, folder: Path, progress: Progress, cluster: SlurmCluster | None
 ) -> list[Answered]:
     """Run all trials of a tuning, add the speedups to the records, and store each tuned baseline for later runs."""
     forecast = Forecast()
     journal = Journal(folder)
     slurm_overrides = select_slurm_overrides(options.settings)
 
-    def search(rows: Sequence[Row]) -> Search[list[Answered]]:
+    def search(rows: Sequence[TuningRow]) -> Search[list[Answered]]:
         winners = yield from study(rows, options.seeds, folder / "runs", progress.say, forecast, journal)
-        contests = [Contest(group, slurm_overrides) for group in grouped(winners, lambda winner: winner.row.contest)]
+        contests = [TunedRows(group, slurm_overrides) for group in grouped(winners, lambda winner: winner.row.contest)]
         fits = yield from together([scalings(contest) for contest in contests])
         return list(zip(contests, fits, strict=True))
 
@@ -205,7 +207,7 @@ def _run_study(
             pools = [partial(cluster.run_trials, folder / "jobs", most) for most in most_gpus]
         run = partial(_run_trials, journal=journal, pools=pools, forecast=forecast, show_progress=show_progress)
         rows = driven(take_targets(rows, progress.say, journal), run)
-        answers = driven(search(rows), partial(_answer_trials, journal=journal, repeats=Repeats(rows), run=run))
+        answers = driven(search(rows), partial(_answer_trials, journal=journal, repeats=LongestTrials(rows), run=run))
         show_progress()  # a resumed tuning may have run no trial
     for contest, _ in answers:
         contest.amend_records()
@@ -216,7 +218,7 @@ def _run_study(
 
 
 def _answer_trials(
-    trials: list[Trial], journal: Journal, repeats: Repeats, run: Callable[[list[Trial]], list[Result]]
+    trials: list[Trial], journal: Journal, repeats: LongestTrials, run: Callable[[list[Trial]], list[Result]]
 ) -> list[Result]:
     """Return the results of trials, and run none that repeats another. A trial in the journal keeps its own result."""
     results: dict[Trial, Result] = {}
@@ -296,7 +298,7 @@ def _write_results(
             console.say("\n".join([*update_runs(winners), *end_with_workspace(folder)]))
 
 
-def _describe_scaling(scaling: Scaling) -> dict[str, Any]:
+def _describe_scaling(scaling: ScalingRows) -> dict[str, Any]:
     assert scaling.fit is not None
     algorithm, hardware, *varied = scaling.series
     series = {"algorithm": algorithm, "hardware": hardware, "varied": varied}

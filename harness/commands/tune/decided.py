@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from statistics import geometric_mean
 
-from harness.commands.tune.cases import Case, Row
+from harness.commands.tune.cases import Case, TuningRow
 from harness.commands.tune.journal import Journal
 from harness.runner.baselines.tuned import RESERVE
 from harness.tuning.learning_rate import BestRate
@@ -19,15 +19,15 @@ from harness.tuning.trials import RATE, Result, Settings
 
 
 @dataclass(frozen=True)
-class Choice:
+class DecidedRow:
     """A row with the result of its search, and the epochs after which a run with a fresh seed is given up."""
 
-    row: Row
+    row: TuningRow
     tuned: Tuned
     stop_epochs: float
 
 
-def find_taken_learning(journal: Journal, rows: Sequence[Row]) -> Learning | None:
+def find_taken_learning(journal: Journal, rows: Sequence[TuningRow]) -> Learning | None:
     """Return the sequential run from which some rows have taken their common target; None if no trial has had it."""
     cases = []
     for row in rows:
@@ -55,7 +55,7 @@ def _identify_training(case: Case) -> frozenset[str]:
     return frozenset(word for word in case.overrides if not word.lstrip("+").startswith(added))
 
 
-def find_choice(journal: Journal, row: Row, folder: Path) -> Choice | None:
+def find_choice(journal: Journal, row: TuningRow, folder: Path) -> DecidedRow | None:
     """Return the settings with which a row's fresh seeds have begun in a folder; None if none of them has ended."""
     case = journal.identify(replace(row.case, folder=str(folder)))
     final_runs = [trial for trial, _ in journal.list_trials() if trial.case == case]
@@ -68,10 +68,10 @@ def find_choice(journal: Journal, row: Row, folder: Path) -> Choice | None:
     tried[rate] = epochs if tried.get(rate, math.inf) == math.inf else tried[rate]
     best = BestRate(rate, tried[rate], Result(epochs=tried[rate]), dict(sorted(tried.items())))
     # The trials' time only decides which baseline gets fresh seeds, and that has been decided.
-    return Choice(row, Tuned(tuple(others), best, time_s=0.0), first.stop_epochs)
+    return DecidedRow(row, Tuned(tuple(others), best, time_s=0.0), first.stop_epochs)
 
 
-def _average_epochs(journal: Journal, row: Row, others: Settings) -> dict[float, float]:
+def _average_epochs(journal: Journal, row: TuningRow, others: Settings) -> dict[float, float]:
     """Return the mean epochs to the target for each rate that was tried with some settings; infinite after a miss."""
     cases = journal.identify(row.case), journal.identify(row.cheap)
     epochs_by_rate: dict[float, dict[int, float]] = {}  # the inner keys are the seeds, whose last trials count

@@ -3,15 +3,15 @@
 from collections.abc import Iterator
 from dataclasses import replace
 
-from harness.commands.tune.answer import Contest, Measured
+from harness.commands.tune.answer import MeasuredRow, TunedRows
 from harness.compare.text.sentences import counted
 from harness.runner.baselines.setups import make_matching_baseline
 
 WELL_ABOVE = 1.2  # a statistical efficiency from this value on is explained; seeds alone often move it by 10%
-EFFICIENCY = "statistical_efficiency"  # its name in `Measured.speedups`
+EFFICIENCY = "statistical_efficiency"  # its name in `MeasuredRow.speedups`
 
 
-def explain_efficiencies(contest: Contest) -> Iterator[str]:
+def explain_efficiencies(contest: TunedRows) -> Iterator[str]:
     """Yield a sentence for each reason why rows have a statistical efficiency well above 1."""
     baseline = contest.baseline
     rows_by_reason: dict[str, list[tuple[float, str]]] = {}
@@ -25,7 +25,7 @@ def explain_efficiencies(contest: Contest) -> Iterator[str]:
         yield f"{efficiency:.2f} for {name}{others}: {reason}"
 
 
-def _find_reason(row: Measured, baseline: Measured) -> str:
+def _find_reason(row: MeasuredRow, baseline: MeasuredRow) -> str:
     """Return the first difference between a row and the baseline that can account for the row's fewer samples."""
     algorithm = row.winner.row.setup.algorithm
     update_samples = row.global_batch if algorithm.is_sgd and not algorithm.decentralised else row.batch_size
@@ -43,7 +43,7 @@ def _find_reason(row: Measured, baseline: Measured) -> str:
     return "the baseline has the same batch, so compare the learning rates: its search may have missed the best one"
 
 
-def has_same_optimizer(row: Measured, baseline: Measured) -> bool:
+def has_same_optimizer(row: MeasuredRow, baseline: MeasuredRow) -> bool:
     """Return whether a row's sequential version differs from the baseline only in learning rate and batch size."""
     of_row = make_matching_baseline(row.winner.row.setup).algorithm
     of_baseline = make_matching_baseline(baseline.winner.row.setup).algorithm

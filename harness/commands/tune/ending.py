@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from harness.commands.tune import lines
-from harness.commands.tune.answer import Contest, Measured, describe_repeating_call, rank_winners, why_not
+from harness.commands.tune.answer import MeasuredRow, TunedRows, describe_repeating_call, rank_winners, why_not
 from harness.commands.tune.study import grouped
 from harness.compare.ranking.lines import TARGET
 from harness.compare.ranking.rows import Table
@@ -25,7 +25,7 @@ from harness.terminal.console import Terminal
 ABOVE_RANKING = ("target", "baseline")  # the labels of `lines.sentences` without which the ranking cannot be read
 
 
-def print_ending(console: Terminal, contests: Sequence[Contest], folder: Path | None) -> None:
+def print_ending(console: Terminal, contests: Sequence[TunedRows], folder: Path | None) -> None:
     """Print the rankings, the conclusion and the winner's command. `folder` is None if no files are kept."""
     ranked = []
     for of_problem in grouped(contests, lambda contest: contest.rows[0].winner.row.contest[:2]):  # with both clocks
@@ -43,7 +43,7 @@ def print_ending(console: Terminal, contests: Sequence[Contest], folder: Path | 
         console.say(f"details     {count_further_doubts(doubts)}see the report")
 
 
-def _find_advised_row(contest: Contest) -> Measured:
+def _find_advised_row(contest: TunedRows) -> MeasuredRow:
     """Return the row that the conclusion recommends, or else the fastest one."""
     main = find_main_recommendation(contest.table, contest.setup.hardware.kind) if contest.table else None
     for row in contest.rows:
@@ -52,7 +52,7 @@ def _find_advised_row(contest: Contest) -> Measured:
     return contest.rows[0]
 
 
-def list_tuning_doubts(contests: Sequence[Contest], ranked: Sequence[Table], folder: Path | None) -> list[Doubt]:
+def list_tuning_doubts(contests: Sequence[TunedRows], ranked: Sequence[Table], folder: Path | None) -> list[Doubt]:
     """Return the ranked doubts about some contests, given the tables of their runs."""
     num_seeds = max(len(contest.rows[0].winner.runs) for contest in contests)
     doubts = [*_doubt_missing_rows(contests), *_doubt_seeds(ranked, num_seeds, folder)]
@@ -60,7 +60,7 @@ def list_tuning_doubts(contests: Sequence[Contest], ranked: Sequence[Table], fol
     return sorted(doubts, key=lambda doubt: doubt.rank)
 
 
-def list_tuning_notes(contests: Sequence[Contest]) -> list[tuple[str, str]]:
+def list_tuning_notes(contests: Sequence[TunedRows]) -> list[tuple[str, str]]:
     """Return the labelled sentences that stand above the ranking of one problem."""
     notes = []
     for contest in contests:
@@ -68,7 +68,7 @@ def list_tuning_notes(contests: Sequence[Contest]) -> list[tuple[str, str]]:
     return list(dict.fromkeys(notes))
 
 
-def _doubt_missing_rows(contests: Sequence[Contest]) -> Iterator[Doubt]:
+def _doubt_missing_rows(contests: Sequence[TunedRows]) -> Iterator[Doubt]:
     for contest in contests:
         for row in contest.rows:
             if not row.summaries:

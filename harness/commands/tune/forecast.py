@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Hashable, Sequence
 
-from harness.commands.tune.cases import Case, Row
+from harness.commands.tune.cases import Case, TuningRow
 from harness.tuning.trials import BATCH, Trial
 
 BASELINE = 16  # the usual number of trials in the search for a baseline's settings
@@ -18,10 +18,10 @@ class Forecast:
     def __init__(self) -> None:
         self._ended: set[Trial] = set()
         self._asked: set[Trial] = set()
-        self._searches: list[tuple[Row, int]] = []  # the unfinished rows, with their usual numbers of trials
+        self._searches: list[tuple[TuningRow, int]] = []  # the unfinished rows, with their usual numbers of trials
         self._final_runs = 0
 
-    def plan(self, rows: Sequence[Row], final_runs: int) -> None:
+    def plan(self, rows: Sequence[TuningRow], final_runs: int) -> None:
         """Expect a search for each row, and then the final runs."""
         self._final_runs = final_runs
         self._searches = []
@@ -29,7 +29,7 @@ class Forecast:
             num_others = sum(key != BATCH for key, _ in row.question.others)
             self._searches.append((row, BASELINE if row.case.is_sequential else ROW + OTHER * num_others))
 
-    def finish(self, row: Row) -> None:
+    def finish(self, row: TuningRow) -> None:
         """Expect no further trial of a row's search."""
         self._searches = [search for search in self._searches if search[0] is not row]
 

@@ -3,9 +3,9 @@
 import math
 from collections.abc import Iterator, Sequence
 
-from harness.commands.tune.answer import Contest, Measured, why_not
+from harness.commands.tune.answer import MeasuredRow, TunedRows, why_not
 from harness.commands.tune.efficiency import explain_efficiencies
-from harness.commands.tune.scaling import Scaling
+from harness.commands.tune.scaling import ScalingRows
 from harness.runner.program.timed_as import describe_sources
 from harness.runner.setup import Setup
 from harness.terminal.numbers import format_ratio, seconds, written
@@ -15,18 +15,18 @@ from harness.tuning.trials import RATE
 Cells = dict[str, str]  # the texts of a table's row, by their headings
 
 
-def title(contest: Contest) -> str:
+def title(contest: TunedRows) -> str:
     """Return a title that names the problem, its target and its clock."""
     return title_of_problem([contest])
 
 
-def title_of_problem(contests: Sequence[Contest]) -> str:
+def title_of_problem(contests: Sequence[TunedRows]) -> str:
     """Return the title of the contests of one problem and target, which differ in their clock."""
     clocks = " and ".join(contest.setup.hardware.clock_kind for contest in contests)
     return f"{name_problem(contests[0])}, {clocks} time until {contests[0].setup.settings.target}"
 
 
-def name_problem(contest: Contest) -> str:
+def name_problem(contest: TunedRows) -> str:
     """Return a contest's problem, with the settings that tell it from the others of its tuning."""
     setup = contest.setup
     variant = [word for word in contest.rows[0].winner.row.varied if word.startswith(("problem.", "weights."))]
@@ -34,7 +34,7 @@ def name_problem(contest: Contest) -> str:
     return " ".join([setup.choices["problem"], *variant])
 
 
-def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[str, str]]:
+def sentences(contest: TunedRows, scalings: Sequence[ScalingRows]) -> Iterator[tuple[str, str]]:
     """Yield what only a tuning says about its ranking, as pairs of a label and a sentence."""
     baseline = contest.baseline
     yield from _describe_conditions(contest.setup)
@@ -61,7 +61,7 @@ def _describe_conditions(setup: Setup) -> Iterator[tuple[str, str]]:
         yield "scaled by", setup.scaling.note
 
 
-def critical_batch(scaling: Scaling) -> str:
+def critical_batch(scaling: ScalingRows) -> str:
     """Return a text that gives an algorithm's critical batch size, or the reason why it has none."""
     fit = scaling.fit
     assert fit is not None
@@ -82,14 +82,14 @@ def describe_critical_batch(fit: CriticalBatch) -> str:
     return f"critical batch size {written(fit.batch, 2)} ({interval}), at least {written(fit.least_steps, 2)} steps"
 
 
-def name_of(scaling: Scaling, among: Sequence[Scaling]) -> str:
+def name_of(scaling: ScalingRows, among: Sequence[ScalingRows]) -> str:
     """Return an algorithm's name, with its hardware if `among` has several kinds of hardware."""
     name, hardware, *varied = scaling.series
     has_several_machines = len({other.series[1] for other in among}) > 1
     return " ".join([name, *varied]) + (f" on {hardware}" if has_several_machines else "")
 
 
-def predictions(contest: Contest, scalings: Sequence[Scaling]) -> list[Cells]:
+def predictions(contest: TunedRows, scalings: Sequence[ScalingRows]) -> list[Cells]:
     """Return a row of cells for each number of workers that is predicted."""
     rows = []
     for scaling in scalings:
@@ -103,24 +103,24 @@ def predictions(contest: Contest, scalings: Sequence[Scaling]) -> list[Cells]:
     return rows
 
 
-def _describe_missed_seeds(baseline: Measured) -> str:
+def _describe_missed_seeds(baseline: MeasuredRow) -> str:
     if baseline.is_whole:
         return ""
     return f"; only {len(baseline.summaries)} of {len(baseline.winner.runs)} seeds held the target"
 
 
-def format_tuned(row: Measured, with_rate: bool) -> str:
+def format_tuned(row: MeasuredRow, with_rate: bool) -> str:
     """Return a row's tuned settings, such as "period=8 learning_rate=0.5"."""
     settings = [(key, value) for key, value in row.winner.settings if with_rate or key != RATE]
     return " ".join(f"{key.removeprefix('algorithm.')}={value:g}" for key, value in settings)
 
 
-def format_time(contest: Contest, time_s: float | None) -> str:
+def format_time(contest: TunedRows, time_s: float | None) -> str:
     """Return a time with its unit and the contest's clock; "" for None."""
     return "" if time_s is None else seconds(time_s, {"time/clock": contest.setup.hardware.clock_kind})
 
 
-def format_interval(row: Measured) -> str:
+def format_interval(row: MeasuredRow) -> str:
     """Return the 95% interval of a row's time in percent of its mean; "" if it is unknown."""
     mean = row.mean() if row.summaries else None
     if mean is None or not mean.is_known:

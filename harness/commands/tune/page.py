@@ -10,10 +10,10 @@ import numpy as np
 import plotly.graph_objects as go
 
 from harness.commands.tune import lines as words
-from harness.commands.tune.answer import Contest, rank_winners
+from harness.commands.tune.answer import TunedRows, rank_winners
 from harness.commands.tune.ending import ABOVE_RANKING, list_tuning_doubts, list_tuning_notes
 from harness.commands.tune.recipe_rows import format_command
-from harness.commands.tune.scaling import Scaling
+from harness.commands.tune.scaling import ScalingRows
 from harness.commands.tune.study import grouped
 from harness.compare.grouping.statistics import Interval, geometric_mean
 from harness.compare.plots.captions import add_caption, get_caption, get_doubts
@@ -44,7 +44,7 @@ READING = {  # the caption of each figure
 APART = 1.025  # the factor between the marks of two algorithms at one x, whose bars would otherwise hide each other
 CRITICAL_WIDTH = 3  # the width in pixels of the interval of a critical batch size
 
-Answered = tuple[Contest, Sequence[Scaling]]  # the ranking of one problem and clock, and how its algorithms scale
+Answered = tuple[TunedRows, Sequence[ScalingRows]]  # the ranking of one problem and clock, and how its algorithms scale
 
 
 def page(answers: Sequence[Answered], folder: Path | None = None) -> str:
@@ -110,7 +110,7 @@ def _list_details(table: Table | None, panels: Mapping[str, Captioned]) -> list[
     return list(dict.fromkeys(details))
 
 
-def _render_details(contest: Contest, scalings: Sequence[Scaling], clock: str) -> Iterator[str]:
+def _render_details(contest: TunedRows, scalings: Sequence[ScalingRows], clock: str) -> Iterator[str]:
     """Yield the HTML of a contest's predictions and commands, folded away."""
     if predicted := words.predictions(contest, scalings):
         heading = f"predictions, which were neither tuned nor run{clock}"
@@ -136,7 +136,7 @@ def _caption_figures(answers: Sequence[Answered]) -> dict[str, Captioned]:
     return captioned
 
 
-def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figure]:
+def figures(contest: TunedRows, scalings: Sequence[ScalingRows]) -> dict[str, go.Figure]:
     """Return the figures that only a tuning has, by name. An algorithm on a machine looks the same in all of them."""
     ordered = sorted(scalings, key=lambda scaling: scaling.series)
     shades = shade_variants([(scaling.series[0], scaling.series) for scaling in ordered])
@@ -203,7 +203,7 @@ def _list_keys(shown: Sequence[Line], name: str) -> list[Line]:
 
 
 def _draw_speedups(
-    contest: Contest, scaling: Scaling, name: str, colour: str, shape: str, shift: float
+    contest: TunedRows, scaling: ScalingRows, name: str, colour: str, shape: str, shift: float
 ) -> Iterator[Line]:
     """Yield an algorithm's measured speedups over its workers, and then the predicted ones as hollow marks."""
     rows = [row for row in scaling.rows if row.speedups]
@@ -228,7 +228,7 @@ def _draw_intervals(x: Sequence[int], means: Sequence[Interval], name: str, colo
     return replace(line, low=low, high=high, bars=True, hover=hover, group=name)
 
 
-def _draw_rates(scaling: Scaling, name: str, colour: str, shape: str) -> Iterator[Line]:
+def _draw_rates(scaling: ScalingRows, name: str, colour: str, shape: str) -> Iterator[Line]:
     """Yield for each number of workers the epochs of the rates that held the target, and a ring around the best."""
     for number, row in enumerate(reversed(scaling.rows)):
         best = row.winner.tuned.best
@@ -239,7 +239,7 @@ def _draw_rates(scaling: Scaling, name: str, colour: str, shape: str) -> Iterato
         yield Line([best.rate], [best.epochs], label, shade, "", "ring", group=label)
 
 
-def _draw_steps(scaling: Scaling, name: str, colour: str, shape: str, shift: float) -> Iterator[Line]:
+def _draw_steps(scaling: ScalingRows, name: str, colour: str, shape: str, shift: float) -> Iterator[Line]:
     """Yield the measured steps by global batch and, if the fit holds, its curve and the critical batch size."""
     if len(batches := sorted(scaling.steps)) < 2:
         return

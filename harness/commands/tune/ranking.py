@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-from harness.commands.tune.study import Winner
+from harness.commands.tune.study import BestRow
 from harness.compare.grouping.cells import Cell
 from harness.compare.ranking.baselines import against
 from harness.compare.ranking.best_baseline import TUNED, Baseline
@@ -16,7 +16,7 @@ from harness.compare.reading.settings import WORKERS
 from harness.terminal.speedup import RATE_SOURCE
 
 
-def read_final_runs(winner: Winner) -> list[Run]:
+def read_final_runs(winner: BestRow) -> list[Run]:
     """Read a row's runs, relabelled as jobs of one sweep over seeds, workers and the settings that the user has varied.
 
     The labels omit the tuned settings, which differ between numbers of workers and would split a figure's line.

@@ -8,7 +8,7 @@ from statistics import geometric_mean
 
 from algorithms.parts.optimizers.built_in import Momentum, Optimizer, PlainSGD
 from algorithms.parts.optimizers.torch_optimizers import TorchOptimizer
-from harness.commands.tune.answer import Contest, Measured, why_not
+from harness.commands.tune.answer import MeasuredRow, TunedRows, why_not
 from harness.commands.tune.efficiency import has_same_optimizer
 from harness.commands.tune.recipe_rows import is_large_batch_training
 from harness.compare.grouping.statistics import CONFIDENCE, student
@@ -41,7 +41,7 @@ class Findings:
         steps: the measured steps to the target for each global batch.
     """
 
-    best: Measured
+    best: MeasuredRow
     law: CriticalBatch
     rates: dict[int, float]
     sample_rate: float | None
@@ -112,7 +112,7 @@ class Findings:
         return max(batch, self.best.global_batch)
 
 
-def fit_recipe(contest: Contest) -> Findings:
+def fit_recipe(contest: TunedRows) -> Findings:
     """Return what the results of a tuning say about the recipe of its problem.
 
     Raises:
@@ -164,12 +164,12 @@ def limit_rates(best_rates: Mapping[int, float], failed_rates: Mapping[int, floa
     return rates
 
 
-def get_rate(row: Measured) -> float:
+def get_rate(row: MeasuredRow) -> float:
     """Return the learning rate of a row's runs with fresh seeds."""
     return dict(row.winner.settings)[RATE]
 
 
-def _find_lowest_failure(row: Measured) -> float:
+def _find_lowest_failure(row: MeasuredRow) -> float:
     """Return the lowest rate above a row's own with which a trial or a fresh seed has missed the target."""
     search = row.winner.tuned.best
     rate = get_rate(row)
@@ -179,7 +179,7 @@ def _find_lowest_failure(row: Measured) -> float:
     return min(failed, default=math.inf)
 
 
-def _count_steps(row: Measured) -> list[float]:
+def _count_steps(row: MeasuredRow) -> list[float]:
     """Return the steps to the target with each seed."""
     steps_per_epoch = row.winner.row.setup.problem.num_samples / row.global_batch
     return [summary["stat/epochs_to_target"] * steps_per_epoch for summary in row.summaries.values()]
@@ -189,7 +189,7 @@ def _get_optimizer(setup: Setup) -> Optimizer:
     return setup.algorithm.known_settings.optimizer or PlainSGD(0.0)
 
 
-def _runs_kernel(row: Measured) -> bool:
+def _runs_kernel(row: MeasuredRow) -> bool:
     setup = row.winner.row.setup
     if row.winner.row.case.is_sequential:
         setup = make_matching_baseline(setup)

@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from harness.commands.tune.cases import WORKERS, Row
+from harness.commands.tune.cases import WORKERS, TuningRow
 from harness.commands.tune.study import grouped
 from harness.errors import UserError, require
 from harness.runner.advice.tune_command import format_recipe_command, has_constant_schedule, list_recipe_settings
@@ -18,7 +18,9 @@ from harness.tuning.trials import BATCH
 FACTOR = 4  # the factor between two default batches
 
 
-def add_recipe_settings(settings: Sequence[str], make_rows: Callable[[Sequence[str]], Sequence[Row]]) -> list[str]:
+def add_recipe_settings(
+    settings: Sequence[str], make_rows: Callable[[Sequence[str]], Sequence[TuningRow]]
+) -> list[str]:
     """Return the typed settings, with `all_reduce` and three batches on one worker wherever they leave that open.
 
     One worker computes the same steps as many workers with its global batch, and is the cheapest to train.
@@ -57,7 +59,7 @@ def format_batches(batches: Sequence[int]) -> str:
     return f"{BATCH}={','.join(map(str, batches))}"
 
 
-def format_command(row: Row, added: Sequence[str] = ()) -> str:
+def format_command(row: TuningRow, added: Sequence[str] = ()) -> str:
     """Return the command or the call in Python that measures a recipe for a row's problem, with added overrides."""
     case = row.case
     if is_python_caller():
@@ -75,7 +77,7 @@ def is_large_batch_training(setup: Setup) -> bool:
     return averages_every_step(algorithm) and algorithm.is_sgd and not algorithm.known_settings.linear_scaling
 
 
-def check_recipe_rows(rows: Sequence[Row], folder: Path) -> None:
+def check_recipe_rows(rows: Sequence[TuningRow], folder: Path) -> None:
     """Refuse a tuning that cannot give each of its problems a recipe in a folder.
 
     Raises:
@@ -92,7 +94,7 @@ def check_recipe_rows(rows: Sequence[Row], folder: Path) -> None:
         raise UserError(f"--recipe adds a file to {folder}, and {existing} cannot be written: {fix}")
 
 
-def _check_schedule(row: Row) -> None:
+def _check_schedule(row: TuningRow) -> None:
     if not has_constant_schedule(row.setup):
         rule = "--recipe needs trials with a constant learning rate, and those of this tuning have a schedule"
         raise UserError(f"{rule}: use {format_command(row)}")

@@ -6,7 +6,7 @@ A recipe gives each run another number of steps, and the best rate of a schedule
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from harness.commands.tune.cases import Row
+from harness.commands.tune.cases import TuningRow
 from harness.commands.tune.recipe_rows import is_large_batch_training
 from harness.errors import UserError
 from harness.runner.advice.tune_command import get_key, has_constant_schedule, is_inside
@@ -20,13 +20,13 @@ WITHOUT_SCHEDULE = (
 )
 
 
-def list_scheduled_rows(rows: Sequence[Row]) -> list[Row]:
+def list_scheduled_rows(rows: Sequence[TuningRow]) -> list[TuningRow]:
     """Return the rows that a recipe would be measured on, and whose learning rate is not constant."""
     return [row for row in rows if is_large_batch_training(row.setup) and not has_constant_schedule(row.setup)]
 
 
 def replace_schedule(
-    settings: Sequence[str], row: Row, make_rows: Callable[[Sequence[str]], Sequence[Row]]
+    settings: Sequence[str], row: TuningRow, make_rows: Callable[[Sequence[str]], Sequence[TuningRow]]
 ) -> list[str]:
     """Return a tuning's overrides with a constant schedule, which keeps the warmup of a row's schedule."""
     schedule = row.setup.algorithm.known_settings.schedule

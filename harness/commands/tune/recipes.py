@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from harness.commands.tune.answer import Contest
+from harness.commands.tune.answer import TunedRows
 from harness.commands.tune.lines import describe_critical_batch, title
 from harness.commands.tune.recipe_fit import Findings, fit_recipe
 from harness.commands.tune.recipe_option import find_preset_settings, format_usage, write_option
@@ -15,7 +15,7 @@ from harness.terminal.console import Terminal
 from harness.terminal.summary import show_lines
 
 
-def write_recipes(console: Terminal, contests: Sequence[Contest], folder: Path) -> None:
+def write_recipes(console: Terminal, contests: Sequence[TunedRows], folder: Path) -> None:
     """Write a recipe for each contest into a folder of options, and print how to use it.
 
     Raises:

@@ -7,7 +7,7 @@ same batches. Only trials that count epochs are shared, since the two differ in 
 from collections.abc import Hashable, Sequence
 from dataclasses import fields
 
-from harness.commands.tune.cases import Row, baselines_of
+from harness.commands.tune.cases import TuningRow, baselines_of
 from harness.commands.tune.recipe_rows import is_large_batch_training
 from harness.runner.advice.tune_command import get_key
 from harness.runner.baselines.setups import make_matching_baseline
@@ -16,10 +16,10 @@ from harness.runner.setup import Setup
 from harness.tuning.trials import BATCH, RATE, Result, Trial
 
 
-class Repeats:
+class LongestTrials:
     """Remembers the longest trial of each training, whose result may answer other trials."""
 
-    def __init__(self, rows: Sequence[Row]) -> None:
+    def __init__(self, rows: Sequence[TuningRow]) -> None:
         # For each case whose trials may be shared: a key of what it trains, and its batch size if a trial sets none.
         self._shared: dict[Hashable, tuple[Hashable, int]] = {}
         self._longest: dict[Hashable, tuple[Trial, Result]] = {}  # by the key from `_identify`

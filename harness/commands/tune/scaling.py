@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from harness.commands.tune.answer import Contest, Entry, Measured
+from harness.commands.tune.answer import Entry, MeasuredRow, TunedRows
 from harness.commands.tune.efficiency import has_same_optimizer
 from harness.commands.tune.study import grouped
 from harness.compare.grouping.statistics import CONFIDENCE, student
@@ -21,7 +21,7 @@ BEYOND = 2  # predictions go this factor above the most workers that were tuned,
 
 
 @dataclass(frozen=True)
-class Scaling:
+class ScalingRows:
     """The rows of one algorithm on one machine.
 
     Args:
@@ -32,7 +32,7 @@ class Scaling:
         predictions: predicted entries with the same keys as measured entries, by number of workers.
     """
 
-    rows: Sequence[Measured]
+    rows: Sequence[MeasuredRow]
     steps: dict[int, list[float]]
     fit: CriticalBatch | None
     predictions: Sequence[Entry] = ()
@@ -43,7 +43,7 @@ class Scaling:
         return self.rows[0].winner.row.series
 
 
-def scalings(contest: Contest) -> Search[list[Scaling]]:
+def scalings(contest: TunedRows) -> Search[list[ScalingRows]]:
     """Fit each algorithm's steps to the target, and simulate the times at the predicted numbers of workers."""
     whole_rows = [row for row in contest.rows if row.is_whole]
     series = grouped(whole_rows, lambda row: row.winner.row.series)
@@ -51,16 +51,16 @@ def scalings(contest: Contest) -> Search[list[Scaling]]:
     return (yield from together(searches))
 
 
-def _fit_scaling(rows: Sequence[Measured], contest: Contest) -> Search[Scaling]:
+def _fit_scaling(rows: Sequence[MeasuredRow], contest: TunedRows) -> Search[ScalingRows]:
     """Fit the critical batch size of one algorithm's rows, and predict the powers of two of workers that they lack."""
     setup = rows[0].winner.row.setup
     steps: dict[int, list[float]] = {}  # the steps to the target with each seed, by global batch
     if not setup.algorithm.synchronous or setup.algorithm.takes == "own":  # "own": it picks its samples itself
-        return Scaling(rows, {}, None)
+        return ScalingRows(rows, {}, None)
     for row in [*rows, *_select_comparable_baseline(rows[0], contest.baseline)]:
         epochs = [epoch for (epoch,) in row.samples("stat/epochs_to_target")]
         steps.setdefault(row.global_batch, [epoch * setup.problem.num_samples / row.global_batch for epoch in epochs])
-    scaling = Scaling(rows, steps, fit=fitted(steps, partial(student, CONFIDENCE)))  # with intervals by Student's t
+    scaling = ScalingRows(rows, steps, fit=fitted(steps, partial(student, CONFIDENCE)))  # with intervals by Student's t
     # Predictions need rows that differ only in workers, batch and rate, and in which each worker takes its own batch.
     variants = set()
     for row in rows:
@@ -77,11 +77,11 @@ def _fit_scaling(rows: Sequence[Measured], contest: Contest) -> Search[Scaling]:
     return replace(scaling, predictions=predictions)
 
 
-def _find_nearest(rows: Sequence[Measured], count: int) -> Measured:
+def _find_nearest(rows: Sequence[MeasuredRow], count: int) -> MeasuredRow:
     return min(rows, key=lambda row: abs(math.log(row.num_workers / count)))
 
 
-def _select_comparable_baseline(row: Measured, baseline: Measured | None) -> list[Measured]:
+def _select_comparable_baseline(row: MeasuredRow, baseline: MeasuredRow | None) -> list[MeasuredRow]:
     """Return `[baseline]` if the row's algorithm is the baseline with a larger batch, else an empty list."""
     if baseline is None or not baseline.is_whole:
         return []
@@ -91,7 +91,7 @@ def _select_comparable_baseline(row: Measured, baseline: Measured | None) -> lis
 
 
 def _predict_entry(
-    count: int, rows: Sequence[Measured], fit: CriticalBatch, baseline: Measured | None
+    count: int, rows: Sequence[MeasuredRow], fit: CriticalBatch, baseline: MeasuredRow | None
 ) -> Search[Entry]:
     """Predict the entry for `count` workers: the fit gives the steps, and one simulated trial gives their time."""
     row = rows[0].winner.row

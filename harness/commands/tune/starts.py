@@ -3,8 +3,8 @@
 import math
 from dataclasses import replace
 
-from harness.commands.tune.cases import Row
-from harness.commands.tune.decided import Choice
+from harness.commands.tune.cases import TuningRow
+from harness.commands.tune.decided import DecidedRow
 from harness.runner.baselines.setups import make_matching_baseline
 from harness.runner.baselines.tuned import RESERVE
 from harness.runner.setup import Setup
@@ -12,7 +12,7 @@ from harness.tuning.settings import Question
 from harness.tuning.trials import BATCH, Settings
 
 
-def start_near(row: Row, near: Choice) -> tuple[Question, float | None]:
+def start_near(row: TuningRow, near: DecidedRow) -> tuple[Question, float | None]:
     """Return a row's question with the start that another row suggests, and the epochs to expect, if any.
 
     Only what the other row's runs with fresh seeds show is used, so that a resumed search asks for the same trials.

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from harness.commands.tune.cases import Case, Row
+from harness.commands.tune.cases import Case, TuningRow
 from harness.commands.tune.executing import as_overrides
 from harness.commands.tune.folder import read_arguments
 from harness.commands.tune.journal import Journal
@@ -18,12 +18,12 @@ from harness.settings.arguments import read_setting_key, select_options
 _SET_BY_TUNING = ("seed", "baseline", "budget", "target")
 
 
-def list_default_problems(rows: Sequence[Row]) -> dict[str, str]:
+def list_default_problems(rows: Sequence[TuningRow]) -> dict[str, str]:
     """Return the problems that the rows have taken by default, by their algorithms."""
     return {row.setup.choices["algorithm"]: row.setup.choices["problem"] for row in rows if _takes_default(row.case)}
 
 
-class StoredRows:
+class ResumedRows:
     """The rows of the tuning in a folder."""
 
     def __init__(self, folder: Path) -> None:

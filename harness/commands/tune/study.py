@@ -14,8 +14,8 @@ from dataclasses import dataclass, replace
 from itertools import count, groupby
 from pathlib import Path
 
-from harness.commands.tune.cases import Row, group_by_baseline
-from harness.commands.tune.decided import Choice, find_choice
+from harness.commands.tune.cases import TuningRow, group_by_baseline
+from harness.commands.tune.decided import DecidedRow, find_choice
 from harness.commands.tune.executing import as_overrides
 from harness.commands.tune.forecast import Forecast
 from harness.commands.tune.journal import Journal
@@ -28,11 +28,12 @@ from harness.tuning.trials import RATE, Result, Search, Settings, Trial, togethe
 RETREATS = 2  # the most times that a winner's learning rate is lowered because a fresh seed has missed the target
 OTHER_SEEDS = 100  # added to the seeds whenever the rate is lowered, since the earlier seeds have influenced the choice
 
-type Choose = Callable[[Row, Search[Tuned]], Search[Choice]]  # runs a row's search, unless the journal has its choice
+# Such a function runs a row's search, unless the journal has its choice.
+type Choose = Callable[[TuningRow, Search[Tuned]], Search[DecidedRow]]
 
 
 @dataclass(frozen=True)
-class Winner:
+class BestRow:
     """A row with its best settings.
 
     Args:
@@ -41,20 +42,20 @@ class Winner:
         runs: the results with fresh seeds, by seed; none if no trial reached the target.
     """
 
-    row: Row
+    row: TuningRow
     tuned: Tuned
     settings: Settings
     runs: dict[int, Result]
 
 
 def study(
-    rows: Sequence[Row],
+    rows: Sequence[TuningRow],
     seeds: int,
     folder: Path,
     say: Callable[[str], None],
     forecast: Forecast,
     journal: Journal,
-) -> Search[list[Winner]]:
+) -> Search[list[BestRow]]:
     """Search for the winner of each row, and for the best baseline of each problem and clock.
 
     Args:
@@ -75,7 +76,7 @@ def study(
     numbers = count(1)
     forecast.plan(open_rows, final_runs=seeds * (len(rows) + len({row.contest for row in rows})))
 
-    def choose(row: Row, search: Search[Tuned]) -> Search[Choice]:
+    def choose(row: TuningRow, search: Search[Tuned]) -> Search[DecidedRow]:
         if row.case in decided:
             return decided[row.case]
         best = yield from search
@@ -83,7 +84,7 @@ def study(
         settings = " ".join(as_overrides(best.settings)) if best.time_s < math.inf else "no trial has won"
         say(f"tuned {next(numbers)} of {len(open_rows)}: {row}, {settings}")
         epochs = best.best.epochs if best.time_s < math.inf else math.inf
-        return Choice(row, best, float(f"{RESERVE * epochs:.3g}"))
+        return DecidedRow(row, best, float(f"{RESERVE * epochs:.3g}"))
 
     choices = []
     searches = []
@@ -110,7 +111,9 @@ def grouped[Item](items: Iterable[Item], key: Callable[[Item], tuple]) -> list[l
     return [list(group) for _, group in groupby(sorted(items, key=key), key)]
 
 
-def _tune_group(baseline: Row, rows: Sequence[Row], has_rivals: bool, choose: Choose) -> Search[list[Choice]]:
+def _tune_group(
+    baseline: TuningRow, rows: Sequence[TuningRow], has_rivals: bool, choose: Choose
+) -> Search[list[DecidedRow]]:
     """Tune a baseline, and then the rows that it matches.
 
     Args:
@@ -129,7 +132,7 @@ def _tune_group(baseline: Row, rows: Sequence[Row], has_rivals: bool, choose: Ch
     return choices
 
 
-def _tune_in_turn(rows: Sequence[Row], sequential: Choice, choose: Choose) -> Search[list[Choice]]:
+def _tune_in_turn(rows: Sequence[TuningRow], sequential: DecidedRow, choose: Choose) -> Search[list[DecidedRow]]:
     """Tune rows one after the other. The first search starts from the baseline, and each other from the last result."""
     choices = []
     near = sequential
@@ -141,7 +144,7 @@ def _tune_in_turn(rows: Sequence[Row], sequential: Choice, choose: Choose) -> Se
     return choices
 
 
-def _tune_row(row: Row, near: Choice) -> Search[Tuned]:
+def _tune_row(row: TuningRow, near: DecidedRow) -> Search[Tuned]:
     """Search for a row's settings. Its trials go to further seeds only if the learning rate is all that it tunes."""
     question, epochs = start_near(row, near)
     best = yield from tuned(question, epochs, confirms=not question.others)
@@ -150,12 +153,12 @@ def _tune_row(row: Row, near: Choice) -> Search[Tuned]:
     return best
 
 
-def _run_fresh_seeds(choice: Choice, num_seeds: int, folder: Path, say: Callable[[str], None]) -> Search[Winner]:
+def _run_fresh_seeds(choice: DecidedRow, num_seeds: int, folder: Path, say: Callable[[str], None]) -> Search[BestRow]:
     """Run a row's best settings with fresh seeds. After a miss, retreat to the next lower rate of the search's grid."""
     row = choice.row
     best = choice.tuned
     if best.time_s == math.inf:
-        return Winner(row, best, best.settings, {})
+        return BestRow(row, best, best.settings, {})
     case = replace(row.case, folder=str(folder.absolute()))
     for retreat in range(RETREATS + 1):
         settings = (*best.others, (RATE, rate_at(point_of(best.best.rate) - retreat)))
@@ -166,4 +169,4 @@ def _run_fresh_seeds(choice: Choice, num_seeds: int, folder: Path, say: Callable
             break
         if retreat < RETREATS:
             say(f"{row}: a fresh seed has missed or lost the target, so a smaller learning rate runs with other seeds")
-    return Winner(row, best, settings, dict(zip(seeds, results, strict=True)))
+    return BestRow(row, best, settings, dict(zip(seeds, results, strict=True)))

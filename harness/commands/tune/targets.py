@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from harness.commands.tune.cases import Row, baselines_of
+from harness.commands.tune.cases import TuningRow, baselines_of
 from harness.commands.tune.decided import find_taken_learning
 from harness.commands.tune.journal import Journal
 from harness.runner.baselines.taken_target import count_budget_epochs, set_target
@@ -19,7 +19,7 @@ from harness.tuning.level import Learning, find_best_learning
 from harness.tuning.trials import Search, together
 
 
-def take_targets(rows: Sequence[Row], say: Callable[[str], None], journal: Journal) -> Search[list[Row]]:
+def take_targets(rows: Sequence[TuningRow], say: Callable[[str], None], journal: Journal) -> Search[list[TuningRow]]:
     """Search for the targets that rows lack, and return all rows with a target.
 
     The rows of one problem and metric share a target on both clocks. If they have several baselines, as for several
@@ -28,7 +28,7 @@ def take_targets(rows: Sequence[Row], say: Callable[[str], None], journal: Journ
     Raises:
         UserError: if sequential training does not improve the target's metric.
     """
-    rows_by_task: dict[tuple[str, str, bool], list[Row]] = {}
+    rows_by_task: dict[tuple[str, str, bool], list[TuningRow]] = {}
     for row in rows:
         if row.setup.settings.target.level is None:
             rows_by_task.setdefault(_identify_task(row), []).append(row)
@@ -50,7 +50,7 @@ def take_targets(rows: Sequence[Row], say: Callable[[str], None], journal: Journ
     return completed
 
 
-def _find_easiest_learning(rows: Sequence[Row], journal: Journal) -> Search[Learning]:
+def _find_easiest_learning(rows: Sequence[TuningRow], journal: Journal) -> Search[Learning]:
     """Search for the sequential run from which some rows take their common target, unless the journal shows it."""
     taken = find_taken_learning(journal, rows)
     if taken is not None:
@@ -65,14 +65,14 @@ def _find_easiest_learning(rows: Sequence[Row], journal: Journal) -> Search[Lear
     return choose(learnings, key=lambda learning: learning.level)
 
 
-def _identify_task(row: Row) -> tuple[str, str, bool]:
+def _identify_task(row: TuningRow) -> tuple[str, str, bool]:
     """Return the key of the rows that share a target: their problem, their metric and its direction."""
     problem_id, _, _ = row.contest
     target = row.setup.settings.target
     return problem_id, target.metric, target.rises
 
 
-def _complete_row(row: Row, learning: Learning) -> Row:
+def _complete_row(row: TuningRow, learning: Learning) -> TuningRow:
     """Return a row with a target, and with room to reach it, as if the user had typed both."""
     is_budget_swept = any(override.startswith("budget.") for override in row.varied)  # it then names the row
     limits = {} if is_budget_swept else _enlarge_limits(row.setup)
@@ -83,7 +83,7 @@ def _complete_row(row: Row, learning: Learning) -> Row:
     case = row.case.with_overrides(overrides)
     cheap = row.cheap.with_overrides(overrides)
     question = replace(row.question, case=case, cheap_case=cheap)
-    return Row(case, cheap, set_target(setup, learning), row.varied, question)
+    return TuningRow(case, cheap, set_target(setup, learning), row.varied, question)
 
 
 def _enlarge_limits(setup: Setup) -> dict[str, int]:

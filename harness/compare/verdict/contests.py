@@ -24,7 +24,7 @@ from harness.compare.verdict.duels import (
     judge_speedup,
 )
 from harness.compare.verdict.judge import UNDECIDED, Verdict
-from harness.compare.verdict.results import Duel, Result
+from harness.compare.verdict.results import ContestResult, Duel
 from harness.compare.verdict.undecided import Undecided, undecided
 
 KINDS = ("real", "simulated")
@@ -122,15 +122,15 @@ class Contest:
         return self.judge_against(self.runner_up) if self.runner_up else None
 
     @cached_property
-    def result(self) -> Result:
+    def result(self) -> ContestResult:
         """The fastest competitor among the cells and the sequential baseline, and whether the runs decide that."""
         if all(map(_has_lost_to_baseline, self.lines)):
-            return Result(None)  # None stands for the sequential baseline, here and as the rival of a duel
+            return ContestResult(None)  # None stands for the sequential baseline, here and as the rival of a duel
         if self.leader is None:
-            return Result(None, is_contested=False)
+            return ContestResult(None, is_contested=False)
         against_baseline = judge_speedup(self.leader, self.key)
         if against_baseline and against_baseline.lead.value < 1:
-            return Result(None, self._list_duels_of_baseline(self.leader))
+            return ContestResult(None, self._list_duels_of_baseline(self.leader))
         duels = []
         for line in self.finishers[1:]:
             is_variant = self.joins_variants and bool(self.tied) and line.cell.option == self.winner
@@ -140,7 +140,7 @@ class Contest:
             duels.append(Duel(None, None))
         elif against_baseline:
             duels.append(Duel(None, against_baseline))
-        return Result(self.leader, duels, is_contested=bool(duels) or len(self.lines) > 1)
+        return ContestResult(self.leader, duels, is_contested=bool(duels) or len(self.lines) > 1)
 
     def judge_against(self, line: Line) -> Verdict:
         """Decide whether the leader beats one of the `finishers`."""

@@ -34,7 +34,7 @@ class Duel:
 
 
 @dataclass(frozen=True)
-class Result:
+class ContestResult:
     """The fastest competitor under one condition, and how it has done against the others.
 
     Args:

@@ -39,7 +39,7 @@ class Shard(NamedTuple):
         return cls(tensor.shape, [Piece((0,) * tensor.ndim, tensor.detach())])
 
 
-class Chunk(NamedTuple):
+class SavedChunk(NamedTuple):
     """The location of a saved piece of a tensor, or of another saved value.
 
     Args:
@@ -57,7 +57,7 @@ class Chunk(NamedTuple):
     checksum: int
 
 
-class Entry(NamedTuple):
+class ChunkedEntry(NamedTuple):
     """The index entry of a saved tensor or other value, with all of its chunks.
 
     Args:
@@ -68,13 +68,13 @@ class Entry(NamedTuple):
     shape: Sequence[int] | None
     dtype: str | None
     on_host: bool
-    chunks: list[Chunk]
+    chunks: list[SavedChunk]
 
     @classmethod
     def of_json(cls, fields: Sequence[Any]) -> Self:
         """Build an entry from its list in index.json."""
         shape, dtype, on_host, chunks = fields
-        return cls(shape, dtype, on_host, [Chunk(*chunk) for chunk in chunks])
+        return cls(shape, dtype, on_host, [SavedChunk(*chunk) for chunk in chunks])
 
     @property
     def is_covered(self) -> bool:
@@ -82,7 +82,7 @@ class Entry(NamedTuple):
         return sum(prod(chunk.sizes) for chunk in self.chunks) == prod(self.shape or ())
 
 
-def encode_index(entries: Mapping[Key, Entry], more: Mapping[str, Any]) -> bytes:
+def encode_index(entries: Mapping[Key, ChunkedEntry], more: Mapping[str, Any]) -> bytes:
     """Return the content of index.json, with the extra fields `more`."""
     index = {**more, "entries": [[key, *entry] for key, entry in entries.items()]}
     return json.dumps(index | {_CHECKSUM: _compute_index_checksum(index)}).encode()
@@ -93,23 +93,26 @@ def file_name(rank: int, part: int) -> str:
     return f"__{rank:d}_{part:d}.distcp"
 
 
-def append(file: IO[bytes], numbers: tuple[int, int], value: Any, shape: torch.Size | None) -> Entry:
-    """Append a `Piece`, or a plain value if `shape` is None, and return its entry. `numbers` becomes `Chunk.file`."""
+def append(file: IO[bytes], numbers: tuple[int, int], value: Any, shape: torch.Size | None) -> ChunkedEntry:
+    """Append a `Piece`, or a plain value if `shape` is None, and return its entry.
+
+    `numbers` becomes `SavedChunk.file`.
+    """
     start = file.tell()
     if shape is None:
         buffer = io.BytesIO()
         torch.save(value, buffer)
         data = buffer.getvalue()
         file.write(data)
-        return Entry(None, None, True, [Chunk((), (), numbers, start, len(data), zlib.crc32(data))])
+        return ChunkedEntry(None, None, True, [SavedChunk((), (), numbers, start, len(data), zlib.crc32(data))])
     # Saving a view would save its whole base tensor.
     copy = value.values.detach().to(CPU, copy=True, memory_format=torch.contiguous_format)
     torch.save(copy, file)
-    chunk = Chunk(value.offsets, list(copy.shape), numbers, start, file.tell() - start, _compute_checksum(copy))
-    return Entry(list(shape), str(copy.dtype).removeprefix("torch."), value.values.is_cpu, [chunk])
+    chunk = SavedChunk(value.offsets, list(copy.shape), numbers, start, file.tell() - start, _compute_checksum(copy))
+    return ChunkedEntry(list(shape), str(copy.dtype).removeprefix("torch."), value.values.is_cpu, [chunk])
 
 
-class Reader:
+class ChunkReader:
     """Reads the entries of a checkpoint, one chunk at a time. It raises a UserError for a damaged file.
 
     Attributes:
@@ -124,7 +127,7 @@ class Reader:
         with readable(folder / INDEX):
             _verify_index(self.index)
             stored_entries = self.index.pop("entries")
-            self.entries = {tuple(key): Entry.of_json(entry) for key, *entry in stored_entries}
+            self.entries = {tuple(key): ChunkedEntry.of_json(entry) for key, *entry in stored_entries}
             for key, entry in self.entries.items():
                 _verify_entry(key, entry)
 
@@ -173,7 +176,7 @@ class Reader:
             if missing:
                 raise ValueError(f"its chunks do not cover all of {'.'.join(key)}")
 
-    def _read_tensor(self, key: Key, chunk: Chunk) -> torch.Tensor:
+    def _read_tensor(self, key: Key, chunk: SavedChunk) -> torch.Tensor:
         with readable(path := self._locate_file(chunk)), path.open("rb") as file:
             tensor = torch.load(_Range(file, chunk), CPU, weights_only=True)  # type: ignore[arg-type]
             is_tensor = isinstance(tensor, torch.Tensor)
@@ -182,14 +185,14 @@ class Reader:
         self.size_bytes += chunk.length
         return tensor
 
-    def _locate_file(self, chunk: Chunk) -> Path:
+    def _locate_file(self, chunk: SavedChunk) -> Path:
         return self._folder / file_name(*chunk.file)
 
 
 class _Range(io.RawIOBase):
     """A file-like view of one chunk's bytes, from which `torch.load` reads without a further copy."""
 
-    def __init__(self, file: io.BufferedReader, chunk: Chunk) -> None:
+    def __init__(self, file: io.BufferedReader, chunk: SavedChunk) -> None:
         self._file = file
         self._start = chunk.start
         self._end = chunk.start + chunk.length
@@ -220,7 +223,7 @@ def _verify_index(index: Any) -> None:
             raise ValueError(f"its field {name} is missing or damaged")
 
 
-def _verify_entry(key: Key, entry: Entry) -> None:
+def _verify_entry(key: Key, entry: ChunkedEntry) -> None:
     """Raise a ValueError for an entry that no run can have written. An index without a checksum needs this test."""
     name = ".".join(map(str, key))
     if entry.shape is not None and not isinstance(vars(torch).get(str(entry.dtype)), torch.dtype):
@@ -231,7 +234,7 @@ def _verify_entry(key: Key, entry: Entry) -> None:
         raise ValueError(f"the entry of {name} is damaged")
 
 
-def _lies_within(chunk: Chunk, shape: Sequence[int]) -> bool:
+def _lies_within(chunk: SavedChunk, shape: Sequence[int]) -> bool:
     """Return whether a chunk names a range of a file, and a box inside a tensor of this shape."""
     if not all(map(_are_counts, (chunk.offsets, chunk.sizes, chunk.file, [chunk.start, chunk.length]))):
         return False
@@ -253,12 +256,12 @@ def _compute_checksum(tensor: torch.Tensor) -> int:
     return zlib.crc32(tensor.reshape(-1).view(torch.uint8).numpy().data) if tensor.numel() else 0
 
 
-def _verify_checksum(checksum: int | None, chunk: Chunk, key: Key) -> None:
+def _verify_checksum(checksum: int | None, chunk: SavedChunk, key: Key) -> None:
     if checksum != chunk.checksum:
         raise ValueError(f"the checksum of {'.'.join(key)} is wrong")
 
 
-def _find_overlap(piece: Piece, chunk: Chunk) -> list[range] | None:
+def _find_overlap(piece: Piece, chunk: SavedChunk) -> list[range] | None:
     """Return the box that a piece and a chunk share, as a range of indices for each dimension; None if it is empty."""
     sides = zip(piece.offsets, piece.values.shape, chunk.offsets, chunk.sizes, strict=True)
     box = [range(max(start, other), min(start + size, other + other_size)) for start, size, other, other_size in sides]

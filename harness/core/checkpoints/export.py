@@ -7,13 +7,13 @@ from pathlib import Path
 
 import torch
 
-from harness.core.checkpoints.chunks import CPU, INDEX, Reader
+from harness.core.checkpoints.chunks import CPU, INDEX, ChunkReader
 from harness.core.checkpoints.files import read_json, writable
 from harness.core.checkpoints.folder import DESCRIPTION, LATEST, NAME, CheckpointFolder
 from harness.core.checkpoints.named import MODEL
 from harness.core.checkpoints.saving import BUFFERS
 from harness.errors import UserError
-from harness.state.lazy_tensors import LazyTensor, Source
+from harness.state.lazy_tensors import LazyTensor, ValueSource
 from harness.state.tensor_files import write_one_by_one
 from harness.state.weights import file_in
 
@@ -49,7 +49,7 @@ def export(checkpoint: Path, file: Path) -> None:
     Raises:
         UserError: if the checkpoint is damaged, or lacks a part of the model.
     """
-    reader = Reader(checkpoint)
+    reader = ChunkReader(checkpoint)
     names = reader.index["state_dict"]
     missing = [name for name in names if (MODEL, name) not in reader.entries]
     if missing or not names:
@@ -59,7 +59,7 @@ def export(checkpoint: Path, file: Path) -> None:
 
     def read_lazily(*key: str) -> torch.Tensor:
         template = torch.empty(list(reader.entries[key].shape or ()), dtype=reader.dtype(key), device="meta")
-        return LazyTensor(template, CPU, Source(partial(reader.value, key), postpones=False))
+        return LazyTensor(template, CPU, ValueSource(partial(reader.value, key), postpones=False))
 
     rest_file = file.with_name(f"{file.stem}.rest{file.suffix}")
     if buffers := {key[1]: read_lazily(*key) for key in reader.under(BUFFERS)}:

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import torch
 
-from harness.core.checkpoints.chunks import Entry, Key, file_name
+from harness.core.checkpoints.chunks import ChunkedEntry, Key, file_name
 
 FILE = ".metadata"
 _VERSION = "1.0.0"  # the version of DCP's format; later versions of torch still read it
@@ -28,7 +28,7 @@ class _Call(NamedTuple):
     module: str = "metadata"
 
 
-def metadata_of(entries: Mapping[Key, Entry]) -> bytes:
+def metadata_of(entries: Mapping[Key, ChunkedEntry]) -> bytes:
     """Return the bytes of `.metadata` for these entries."""
     descriptions = []  # by dotted name, an entry's type, shape and chunks
     paths = []  # by dotted name, its path in the nested state dict
@@ -52,7 +52,7 @@ class _Pairs(NamedTuple):
     items: list[tuple[Any, Any]]
 
 
-def _describe_entry(entry: Entry) -> _Call:
+def _describe_entry(entry: ChunkedEntry) -> _Call:
     if entry.shape is None:
         return _Call("BytesStorageMetadata")
     extents = [(torch.Size(chunk.offsets), torch.Size(chunk.sizes)) for chunk in entry.chunks]

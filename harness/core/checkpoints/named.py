@@ -4,7 +4,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from harness.core.checkpoints.chunks import Reader, Shard
+from harness.core.checkpoints.chunks import ChunkReader, Shard
 from harness.core.checkpoints.writing import Item
 
 MODEL = "model"  # the first part of the keys of the weights
@@ -35,7 +35,7 @@ class NamedState(ABC):
         """Return the rank's remaining state, which it needs to resume in the same layout, as plain values."""
 
     @abstractmethod
-    def load_(self, reader: Reader, weights_key: str, rest: Any, is_moved: bool) -> None:
+    def load_(self, reader: ChunkReader, weights_key: str, rest: Any, is_moved: bool) -> None:
         """Restore the weights and the optimizer.
 
         Args:

@@ -20,7 +20,7 @@ from harness.core.checkpoints import observed
 from harness.core.checkpoints.chunks import Key, Shard
 from harness.core.checkpoints.named import GROUPS, MODEL, NamedState
 from harness.core.checkpoints.observed import Snapshot
-from harness.core.checkpoints.writing import Item, Kind, Writer, assign, finish, joined_entries
+from harness.core.checkpoints.writing import Item, OfferKind, PieceWriter, assign, finish, joined_entries
 from harness.state.buffers import Buffers
 from harness.state.building import BuiltModels
 from harness.state.contents import plain_name
@@ -53,7 +53,7 @@ class ModelSaver:
         self._point = point
         self._seed = seed
         self._are_replicas = are_replicas
-        self._writer = Writer(rank)
+        self._writer = PieceWriter(rank)
         self._further: Iterator[Item] = iter(())  # on rank 0, the model from the snapshots; `assign` sets it
         self.notes: list[dict[str, Any]] = []
 
@@ -81,7 +81,7 @@ class ModelSaver:
         extra = []  # the results of the modules' `get_extra_state`, under the names that `state_dict` gives them
         for path, state in attributes["extra"].items():
             extra_name = plain_name(f"{path}._extra_state".lstrip("."))
-            extra.append(Item((MODEL, extra_name), _convert_extra_state(state), Kind.CHANGED))
+            extra.append(Item((MODEL, extra_name), _convert_extra_state(state), OfferKind.CHANGED))
         constant = self._list_constants(changed={item.key for item in buffers})
         if snapshot is not None:
             observed.leave(folder, self._rank, snapshot)  # writes it to a file, which rank 0 reads in `assign`
@@ -152,14 +152,14 @@ class ModelSaver:
             return []
         untrained = contents.untrained(self._models.elsewhere)  # without the modules of other pipeline stages
         shards = {(MODEL, name): Shard(shape, pieces) for name, shape, pieces in untrained}
-        return [Item(key, shard, Kind.CONSTANT) for key, shard in shards.items() if key not in changed]
+        return [Item(key, shard, OfferKind.CONSTANT) for key, shard in shards.items() if key not in changed]
 
     def _list_buffers(self, buffers: Buffers) -> Iterator[Item]:
         names = {} if self._models.contents is None else self._models.contents.names
         for wrapped_name, buffer in buffers.items():
             name = plain_name(wrapped_name)
             if is_dense(buffer) and names.get(name, name) == name:  # a tied buffer is saved only under its first name
-                yield Item((MODEL if name in names else BUFFERS, name), Shard.whole(buffer), Kind.CHANGED)
+                yield Item((MODEL if name in names else BUFFERS, name), Shard.whole(buffer), OfferKind.CHANGED)
 
     def _list_observed_model(self, snapshots: Sequence[Snapshot], buffers: Sequence[Item]) -> Iterator[Item]:
         """Yield the parameters that the snapshots give, unless they are shorter than the model, and then `buffers`."""

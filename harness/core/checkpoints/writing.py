@@ -20,14 +20,14 @@ from typing import Any, NamedTuple
 import torch
 
 from harness.core.checkpoints import metadata
-from harness.core.checkpoints.chunks import INDEX, Entry, Key, Shard, append, encode_index, file_name
+from harness.core.checkpoints.chunks import INDEX, ChunkedEntry, Key, Shard, append, encode_index, file_name
 from harness.core.checkpoints.files import durable, read_json, write_json
 
 _NOTES = "unfinished-"  # the prefix of the files through which ranks exchange messages
 _CHANGING_FILE, _CONSTANT_FILE, _LATE_FILE = range(3)  # the numbers of a rank's three files of chunks
 
 
-class Kind(IntEnum):
+class OfferKind(IntEnum):
     """How the writer is chosen among the ranks that offer a piece. Only offers of the lowest kind compete."""
 
     CHANGED = 0  # values may differ by rank, as BatchNorm's statistics do: the lowest rank writes
@@ -40,7 +40,7 @@ class Item(NamedTuple):
 
     key: Key
     value: Any
-    kind: Kind = Kind.EQUAL
+    kind: OfferKind = OfferKind.EQUAL
 
 
 class _Offer(NamedTuple):
@@ -56,7 +56,7 @@ def note_of(folder: Path, what: str, rank: int) -> Path:
     return folder / f"{_NOTES}{what}-{rank}"
 
 
-class Writer:
+class PieceWriter:
     """Offers and writes one rank's pieces, for all checkpoints of an execution."""
 
     def __init__(self, rank: int) -> None:
@@ -74,8 +74,8 @@ class Writer:
         """Write the assigned pieces, then the items `further`, which no rank has offered. Return the bytes written."""
         assigned = [self._offered[number] for number in read_json(note_of(folder, "task", self._rank))]
         self._offered = []
-        constant = [offer for offer in assigned if offer.item.kind == Kind.CONSTANT]
-        changing = [offer for offer in assigned if offer.item.kind != Kind.CONSTANT]
+        constant = [offer for offer in assigned if offer.item.kind == OfferKind.CONSTANT]
+        changing = [offer for offer in assigned if offer.item.kind != OfferKind.CONSTANT]
         written = self._write_file(folder, _CHANGING_FILE, chain(changing, _split_items(further)))
         size_bytes = sum(entry.chunks[0].length for _, entry in written)  # each new entry has exactly one chunk
         if constant:
@@ -90,16 +90,16 @@ class Writer:
         write_json(note_of(folder, "chunks", self._rank), written)
         return size_bytes
 
-    def write_more(self, folder: Path, items: Sequence[Item]) -> dict[Key, Entry]:
+    def write_more(self, folder: Path, items: Sequence[Item]) -> dict[Key, ChunkedEntry]:
         """Write values that are known only after all ranks have written, and return their entries."""
         return dict(self._write_file(folder, _LATE_FILE, _split_items(items))) if items else {}
 
-    def _write_file(self, folder: Path, file_number: int, offers: Iterable[_Offer]) -> list[tuple[Key, Entry]]:
+    def _write_file(self, folder: Path, file_number: int, offers: Iterable[_Offer]) -> list[tuple[Key, ChunkedEntry]]:
         file_id = self._rank, file_number
         with durable(folder / file_name(*file_id)) as file:
             return [(item.key, append(file, file_id, part, shape)) for item, part, shape in offers]
 
-    def _link_constants(self, labels: list[str], path: Path) -> list[tuple[Key, Entry]] | None:
+    def _link_constants(self, labels: list[str], path: Path) -> list[tuple[Key, ChunkedEntry]] | None:
         """Hard-link the last file of constants if it has these pieces, and return its entries; else return None."""
         if self._constant is not None:
             last_labels, last_path, entries = self._constant
@@ -122,30 +122,30 @@ def assign(folder: Path, num_ranks: int, left_out: Iterable[Key] = ()) -> list[d
                 holders[label].append((kind, size, rank, number))
                 piece_bytes.setdefault(label, size)
     tasks = [list[int]() for _ in notes]  # for each rank, the numbers of its offers that it has to write
-    loads = [[0] * num_ranks for _ in Kind]  # the bytes assigned so far, by kind and rank
+    loads = [[0] * num_ranks for _ in OfferKind]  # the bytes assigned so far, by kind and rank
     for label in sorted(holders, key=piece_bytes.__getitem__, reverse=True):  # the largest first, to even out the loads
         # The lowest kind wins, then the rank with the smallest load, then the lowest rank.
         by_priority = [(kind, loads[kind][rank], rank, number, size) for kind, size, rank, number in holders[label]]
         kind, _, rank, number, size = min(by_priority)
         tasks[rank].append(number)
-        if kind != Kind.CHANGED:  # the loads of CHANGED stay 0, so that the lowest rank always wins those pieces
+        if kind != OfferKind.CHANGED:  # the loads of CHANGED stay 0, so that the lowest rank always wins those pieces
             loads[kind][rank] += size
     for rank, task in enumerate(tasks):
         write_json(note_of(folder, "task", rank), sorted(task))
     return notes
 
 
-def joined_entries(folder: Path, num_ranks: int) -> dict[Key, Entry]:
+def joined_entries(folder: Path, num_ranks: int) -> dict[Key, ChunkedEntry]:
     """Return the entries that the ranks have written, without tensors that their chunks do not cover fully."""
-    entries: dict[Key, Entry] = {}
+    entries: dict[Key, ChunkedEntry] = {}
     for rank in range(num_ranks):
         for key, fields in read_json(note_of(folder, "chunks", rank)):
-            entry = Entry.of_json(fields)
+            entry = ChunkedEntry.of_json(fields)
             entries.setdefault(tuple(key), entry._replace(chunks=[])).chunks.extend(entry.chunks)
     return {key: entry for key, entry in entries.items() if entry.is_covered}
 
 
-def finish(folder: Path, entries: Mapping[Key, Entry], more: Mapping[str, Any]) -> None:
+def finish(folder: Path, entries: Mapping[Key, ChunkedEntry], more: Mapping[str, Any]) -> None:
     """Write index.json, with the extra fields `more`, and `.metadata`. Then delete the ranks' message files."""
     with durable(folder / INDEX) as file:
         file.write(encode_index(entries, more))

@@ -34,7 +34,7 @@ class Loader(Component):
         require(self.seed_by == "position" or not self.num_workers, "loader.num_workers", rule, self.num_workers)
 
 
-class Request(Protocol):
+class RowRequest(Protocol):
     """A pending request to a loader process for rows. Call either `rows` or `cancel`, once."""
 
     def rows(self) -> Any:
@@ -50,7 +50,7 @@ class Loaders(Protocol):
     def wait_until_ready(self) -> None:
         """Wait until the loader processes have opened their data."""
 
-    def request(self, indices: torch.Tensor, stream: RandomStream | None) -> Request:
+    def request(self, indices: torch.Tensor, stream: RandomStream | None) -> RowRequest:
         """Ask a loader process for `problem.read(indices, stream)`. The indices and the rows are on the CPU."""
 
     def read_parts(self, ahead: int) -> Sequence[PartReader]:

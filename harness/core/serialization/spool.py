@@ -132,7 +132,7 @@ def free_earlier_runs() -> None:
         gc.collect()
 
 
-class Packer:
+class SnapshotPacker:
     """Packs the snapshots of one rank. The indices of its shard, `Observation.part`, are sent only when they change."""
 
     def __init__(self) -> None:
@@ -155,7 +155,7 @@ class Packer:
 
 
 class Unpacker:
-    """Unpacks the snapshots of one `Packer`, in their order."""
+    """Unpacks the snapshots of one `SnapshotPacker`, in their order."""
 
     def __init__(self) -> None:
         self._part: torch.Tensor | None = None

@@ -21,7 +21,7 @@ FOLDER = "logged"
 
 
 @dataclass(frozen=True)
-class Logged:
+class LoggedValues:
     """The values that metrics have logged during one evaluation."""
 
     values: dict[str, Any] = field(default_factory=dict)  # the keys and values, as W&B stores them in a row
@@ -44,12 +44,13 @@ def catch_logs(folder: Path | None = None, samples: int | None = None) -> Iterat
         yield
 
 
-def read_logged(folder: Path | None, samples: object) -> Logged:
+def read_logged(folder: Path | None, samples: object) -> LoggedValues:
     """Return what was logged in a run's folder at the evaluation after this number of samples, which may be nothing."""
     try:
-        logged = Logged(**json.loads((folder / FOLDER / f"{samples}.json").read_bytes())) if folder else Logged()
+        content = json.loads((folder / FOLDER / f"{samples}.json").read_bytes()) if folder else {}
+        logged = LoggedValues(**content)
     except OSError, ValueError, TypeError:
-        return Logged()
+        return LoggedValues()
     for key, value in list(logged.values.items()):
         if is_nested(value) and flatten_values({key: value}).keys() <= logged.values.keys():
             del logged.values[key]  # drop the nested form, since the keys with dots have the same values
@@ -131,7 +132,7 @@ class _EvaluationReceiver(Receiver):
             self._run.log({f"{SUMMARY}{key}": value for key, value in self.summary.items()})
         if self._folder is not None and self._run.values:
             self._folder.mkdir(exist_ok=True)
-            logged = Logged(self._nested | self._run.values, self._run.files)
+            logged = LoggedValues(self._nested | self._run.values, self._run.files)
             (self._folder / f"{self._samples}.json").write_text(json.dumps(asdict(logged)), "utf-8")
 
 

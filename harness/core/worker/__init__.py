@@ -34,13 +34,13 @@ from harness.core.measuring.measures import LOSS_WARNING, Conclusion, check_kind
 from harness.core.measuring.tally import Tally
 from harness.core.program.program import Program
 from harness.core.worker.asynchronous import Asynchronous
-from harness.core.worker.kernels import Kernels
+from harness.core.worker.kernels import KernelRunner
 from harness.core.worker.memory import SharedMemory
 from harness.core.worker.observing.model_watch import ModelWatch
 from harness.core.worker.observing.shards import Observed, Part
 from harness.core.worker.parts import build_parts
 from harness.core.worker.prediction import build_prediction_parts
-from harness.core.worker.progress import Progress
+from harness.core.worker.progress import WorkerProgress
 from harness.core.worker.rank_receiver import RankReceiver
 from harness.core.worker.samples.presence import Presence
 from harness.core.worker.samples.sampler import Sampler
@@ -127,8 +127,8 @@ class Worker:
         self._synchronization = Synchronization(place, self.num_workers)
         self._compile_pauses = CompilePauses(place, [rank for rank in range(self.num_workers) if rank != self.rank])
         self.memory = SharedMemory(place)
-        self.progress = Progress(place)
-        self.kernels = Kernels(place, program, self.sampler, self._synchronization, self._observer)
+        self.progress = WorkerProgress(place)
+        self.kernels = KernelRunner(place, program, self.sampler, self._synchronization, self._observer)
         self.asynchronous = Asynchronous(place, sources, turns, self._synchronization)
         self.timing = Timing(place, times, self._synchronization, self.state.start_s, self.state._start.end_setup)
         self._track_runtime(program)

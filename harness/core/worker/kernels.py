@@ -23,7 +23,7 @@ from harness.kernels.base import Kernel, Model
 from harness.state.stateful import Stateful
 
 
-class Kernels(Stateful):
+class KernelRunner(Stateful):
     """Runs native kernels on one worker."""
 
     stateful = ("_salt",)

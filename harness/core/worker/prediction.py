@@ -21,7 +21,7 @@ from harness.core.worker.parts import Parts
 from harness.core.worker.samples.index_sampler import IndexSampler
 from harness.core.worker.samples.orders import Orders
 from harness.core.worker.samples.presence import build_presence
-from harness.core.worker.samples.reader import Reader
+from harness.core.worker.samples.reader import WorkerReader
 from harness.core.worker.samples.sampler import Sampler
 from harness.core.worker.saving.state import State
 from harness.problems.base import Problem
@@ -88,7 +88,7 @@ class EmptyOrders(Orders):
         return torch.empty(length, dtype=torch.int32)
 
 
-class NoReader(Reader):
+class NoReader(WorkerReader):
     """Remembers no batch, so the problem makes the rows of each itself."""
 
     def __init__(self) -> None:

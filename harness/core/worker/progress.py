@@ -3,7 +3,7 @@
 from harness.core.contract.place import Place
 
 
-class Progress:
+class WorkerProgress:
     """Reports the progress of one worker between its calls of `worker.observe`."""
 
     def __init__(self, place: Place) -> None:

@@ -8,7 +8,7 @@ from typing import Literal
 import torch
 from torch import Tensor
 
-from harness.inspection.losses.reductions import Labelled
+from harness.inspection.losses.reductions import LabelledCall
 
 Rows = Sequence[Tensor]  # a batch as the problem's `gather` returns it: tensors such as the inputs and the labels
 _PADDING = (-100, -1, 0, 255)  # common values of ignored labels
@@ -54,7 +54,7 @@ class Rule:
         return float(self.of_samples(rows).sum())
 
 
-def candidates(rows: Rows, samples: int, labelled: Labelled | None, guess: bool) -> Iterator[Rule]:
+def candidates(rows: Rows, samples: int, labelled: LabelledCall | None, guess: bool) -> Iterator[Rule]:
     """Yield the rules that may give the denominator of a loss's mean, the likeliest first.
 
     Args:

@@ -87,7 +87,7 @@ class Read(NamedTuple):
 
 
 @dataclass
-class Pass:
+class ForwardPass:
     """The result of one forward pass: its samples, its loss and the reductions seen."""
 
     samples: int
@@ -154,7 +154,7 @@ class DryRuns:
         indices = torch.tensor(samples, dtype=torch.int32, device=self.device)
         return Read(indices, self._problem.gather(indices) if self._problem.has_rows else None)
 
-    def forward(self, batch: Read, in_model: bool = False) -> Pass:
+    def forward(self, batch: Read, in_model: bool = False) -> ForwardPass:
         """Compute a batch's loss, and leave model and rows as they were. `in_model` watches the model's code too."""
         if batch.rows and self.takes_rows:
             try:
@@ -182,14 +182,14 @@ class DryRuns:
         """Switch the constant that replaces random floats, in case a random mask has selected nothing."""
         self._noise = self._noise and 1 - self._noise  # None stays None
 
-    def _forward(self, samples: Sized, batch: Read, in_model: bool) -> Pass:
+    def _forward(self, samples: Sized, batch: Read, in_model: bool) -> ForwardPass:
         with (
             kept_buffers(self._model, self._problem.traits.rewritten),
             _WithoutNoise(self._noise),
             self._rounding,
             Reductions(in_model).watching() as watcher,
         ):
-            return Pass(len(samples), batch.rows, self._problem.loss(self._model, samples), watcher)
+            return ForwardPass(len(samples), batch.rows, self._problem.loss(self._model, samples), watcher)
 
     def gradient(self, *losses: Tensor) -> list[Tensor]:
         """Return a sample of the elements of each parameter's gradient, for the sum of these losses."""
@@ -197,7 +197,7 @@ class DryRuns:
             sampled = backward_without_memory(self._model, [loss for loss in losses if loss.requires_grad], COMPARED)
         return [sampled[name] if name in sampled else weight.new_zeros(1) for name, weight in self._parameters.items()]
 
-    def in_halves(self, halves: Sequence[Read], terms: LossTerms) -> tuple[list[Pass], list[Tensor]]:
+    def in_halves(self, halves: Sequence[Read], terms: LossTerms) -> tuple[list[ForwardPass], list[Tensor]]:
         """Return the passes of the halves of a batch, and the gradient that they give with the factors of `terms`."""
         passes = [self.forward(half, terms.in_model) for half in halves]
         if terms.is_weighted:

@@ -20,7 +20,7 @@ import torch
 from torch import nn
 
 from harness.inspection.losses.counts import Rule, agree, candidates, fitting
-from harness.inspection.losses.dry_runs import DryRuns, Inspected, Pass, measure_worst_error
+from harness.inspection.losses.dry_runs import DryRuns, ForwardPass, Inspected, measure_worst_error
 from harness.inspection.losses.graph import (
     Reduced,
     Size,
@@ -192,7 +192,7 @@ class _DryRun:
             return True
         return not _is_informative(gradient)
 
-    def _collect_terms(self, passes: list[Pass]) -> LossTerms:
+    def _collect_terms(self, passes: list[ForwardPass]) -> LossTerms:
         """Return the loss's terms: the reductions over samples that the passes of a batch and of its halves show."""
         terms = dict[Site, Term]()
         may_ignore = False
@@ -216,7 +216,7 @@ class _DryRun:
         sites = frozenset(site for forward_pass in passes for site in forward_pass.watcher.found)
         return LossTerms(terms, sites=sites, loops=loops, may_ignore=may_ignore, labelled=self._labelled)
 
-    def _build_term(self, site: Site, reduction: Reduction, passes: list[Pass]) -> Term:
+    def _build_term(self, site: Site, reduction: Reduction, passes: list[ForwardPass]) -> Term:
         """Return a reduction's term: whether its count differs between samples, and the rule that gives the count."""
         if reduction.kind == "sum":
             return Term("sum")
@@ -254,7 +254,9 @@ class _DryRun:
         is_trusted = self._problem.counting != "forward" and (varies or not guess)
         return Term(reduction.kind, is_counted or varies, rules[0] if is_trusted else None)
 
-    def _narrow_rules(self, site: Site, rules: Sequence[Rule], passes: list[Pass], sample: int | None) -> list[Rule]:
+    def _narrow_rules(
+        self, site: Site, rules: Sequence[Rule], passes: list[ForwardPass], sample: int | None
+    ) -> list[Rule]:
         """Narrow down the rules that fit, by further passes: on `sample` if given, then where the rules disagree."""
         all_passes = list(passes)
         for _ in range(_ROUNDS):
@@ -278,22 +280,22 @@ class _DryRun:
         return list(rules)
 
 
-def _get_count(forward_pass: Pass, site: Site) -> float:
+def _get_count(forward_pass: ForwardPass, site: Site) -> float:
     return forward_pass.found[site].count if site in forward_pass.found else 0.0
 
 
-def _counts_stacked_row(forward_pass: Pass, count: float) -> bool:
+def _counts_stacked_row(forward_pass: ForwardPass, count: float) -> bool:
     """Return whether a count is that of the samples or of the elements in a tensor that stacks the samples."""
     stacked = [row for row in forward_pass.rows or () if row.shape[:1] == (forward_pass.samples,)]
     return any(count in (forward_pass.samples, row.shape.numel()) for row in stacked)
 
 
-def _has_branch(forward_pass: Pass) -> bool:
+def _has_branch(forward_pass: ForwardPass) -> bool:
     """Return whether a function that computes a reduction also reads a tensor's value in Python."""
     return any(reduction.code in forward_pass.watcher.branching for reduction in forward_pass.found.values())
 
 
-def _find_unwatched(forward_pass: Pass) -> list[Reduced]:
+def _find_unwatched(forward_pass: ForwardPass) -> list[Reduced]:
     """Return the sums and means in the autograd graph that the watcher has not seen, as those inside the model."""
     watched = {reduction.node for reduction in forward_pass.found.values() if reduction.kind != "divisor"}
     return find_reductions(forward_pass.loss, watched)

@@ -19,7 +19,7 @@ from torch.nn import functional
 from torch.overrides import TorchFunctionMode
 
 from harness.inspection.eager import eager
-from harness.inspection.losses.sites import Site, Sites, caller
+from harness.inspection.losses.sites import LossSites, Site, caller
 from harness.signatures import read_signature
 
 Kind = Literal["mean", "sum", "divisor"]
@@ -40,7 +40,7 @@ _WATCHED = {*_LOSSES, *_DIVISIONS, *_READS, *_SELECTIONS, *_CLAMPS, *_CASTS, *_O
 _thread = threading.local()  # its `reductions` is the `Reductions` that watches the thread, for `outside_of_loss`
 
 
-class Labelled(NamedTuple):
+class LabelledCall(NamedTuple):
     """The arguments of a cross entropy or NLL loss on class labels. `scores` is None for `linear_cross_entropy`."""
 
     scores: Tensor | None
@@ -85,7 +85,7 @@ class Reduction:
     code: Any
     is_loss: bool = False
     reads_values: bool = False
-    labelled: Labelled | None = None
+    labelled: LabelledCall | None = None
     count_dtype: torch.dtype = torch.float64
 
 
@@ -114,9 +114,9 @@ class Reductions(TorchFunctionMode):
         self._leaves_on_gpu = leaves_on_gpu
         self.in_model = in_model
         self._pooled = pooled
-        self._sites = Sites()
+        self._sites = LossSites()
         self.found: dict[Site, Reduction] = {}
-        self.labelled: list[Labelled] = []
+        self.labelled: list[LabelledCall] = []
         self.selecting: set[Any] = set()
         self.branching: set[Any] = set()
         self._entered = ExitStack()
@@ -171,7 +171,7 @@ class Reductions(TorchFunctionMode):
         if name in CLASS_LOSSES and not arguments["target"].is_floating_point():
             ignored = -100 if arguments["ignore_index"] is None else arguments["ignore_index"]
             scores = None if "linear_weight" in arguments else arguments["input"]
-            self.labelled.append(labelled := Labelled(scores, arguments["target"], ignored, arguments["weight"]))
+            self.labelled.append(labelled := LabelledCall(scores, arguments["target"], ignored, arguments["weight"]))
         if arguments.get("reduce") is False or arguments["reduction"] == "none":
             return func(*bound.args, **bound.kwargs)
         kind: Kind = "sum" if arguments["reduction"] == "sum" or arguments.get("size_average") is False else "mean"
@@ -192,7 +192,7 @@ class Reductions(TorchFunctionMode):
         used = count or 1
         return self._record(site, kind, count, used, value, is_loss=True, reads_values=weighted, labelled=labelled)
 
-    def _run_mean_on_gpu(self, func: Callable, bound: inspect.BoundArguments, labelled: Labelled) -> Tensor:
+    def _run_mean_on_gpu(self, func: Callable, bound: inspect.BoundArguments, labelled: LabelledCall) -> Tensor:
         """Compute a mean over labels as their sum divided by their count, which stays on the GPU."""
         count = labelled.denominator_on_device()
         bound.arguments.update({key: None for key in ("size_average", "reduce") if key in bound.arguments})

@@ -34,7 +34,7 @@ class Site(NamedTuple):
     number: int
 
 
-class Sites:
+class LossSites:
     """Numbers the calls of one computation of a loss."""
 
     def __init__(self) -> None:

@@ -13,7 +13,7 @@ from dataclasses import replace
 from harness.errors import UserError
 from harness.problems.streams.libraries import SeededWebDataset
 from harness.problems.streams.overlap import LEAST_OVERLAP
-from harness.problems.streams.part import Division, Part, Source
+from harness.problems.streams.part import Division, Part, StreamSource
 from harness.problems.streams.sketch import hash_samples
 
 DIVIDE_AFTER_SHUFFLE = "shuffle with the same seed on all ranks, and then divide the samples or files among them"
@@ -24,7 +24,7 @@ MOST_S = 10.0  # the longest time for a proof before a run
 _CHUNK = 16  # the samples between two looks at the clock
 
 
-def check_first_samples(source: Source, division: Division) -> None:
+def check_first_samples(source: StreamSource, division: Division) -> None:
     """Refuse shares that overlap. Whole passes are read only if two readers begin with some equal samples."""
     readers = _list_readers(division)
     if len(readers) < 2:
@@ -40,7 +40,7 @@ def check_first_samples(source: Source, division: Division) -> None:
         raise UserError(overlap)
 
 
-def prove_overlap(source: Source, division: Division, most_samples: int, most_s: float) -> str:
+def prove_overlap(source: StreamSource, division: Division, most_samples: int, most_s: float) -> str:
     """Return the sentence of an error if the shares overlap; "" if they do not, or if that cannot be proved.
 
     Args:

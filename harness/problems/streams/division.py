@@ -20,7 +20,7 @@ from harness.problems.streams.libraries import (
     has_slice,
     is_of_datasets,
 )
-from harness.problems.streams.part import Division, Part, Resuming, Source, Way
+from harness.problems.streams.part import Division, Part, Resuming, StreamSource, Way
 from harness.problems.streams.samples import Fingerprint
 from harness.problems.streams.share import describe_empty_share
 
@@ -44,7 +44,7 @@ class _DryRun(NamedTuple):
         )
 
 
-def find_division(source: Source, is_repeatable: bool, workers: int, shares: int, loaders: int) -> Division:
+def find_division(source: StreamSource, is_repeatable: bool, workers: int, shares: int, loaders: int) -> Division:
     """Return how to divide a stream into shares. One that does not divide itself among loaders gets a single loader.
 
     Raises:
@@ -77,7 +77,7 @@ def find_division(source: Source, is_repeatable: bool, workers: int, shares: int
     )
 
 
-def _compare_ways(source: Source, division: Division, dry_run: _DryRun) -> Way:
+def _compare_ways(source: StreamSource, division: Division, dry_run: _DryRun) -> Way:
     """Return the first `Division.way` with which the first and the last share begin with different samples."""
     has_library = isinstance(dry_run.part.dataset, SeededWebDataset) or is_of_datasets(dry_run.part.dataset)
     ways: list[Way] = ["rank", "library", "worker_info"] if has_library else ["rank", "worker_info"]
@@ -98,7 +98,7 @@ def _compare_ways(source: Source, division: Division, dry_run: _DryRun) -> Way:
     raise UserError(f"{source.field} does not divide itself, so {effect}: {fix}")
 
 
-def _guess_way(source: Source, division: Division, dry_run: _DryRun) -> Way:
+def _guess_way(source: StreamSource, division: Division, dry_run: _DryRun) -> Way:
     """Return `Division.way` for a stream that differs at every reading, by whether it asks for its rank or loader."""
     if isinstance(dry_run.part.dataset, SeededWebDataset):
         return "library"
@@ -111,7 +111,7 @@ def _guess_way(source: Source, division: Division, dry_run: _DryRun) -> Way:
     raise UserError(f"{fault}, so workers would repeat each other's samples: {fix}")
 
 
-def _divides_among_loaders(source: Source, division: Division, is_repeatable: bool) -> bool:
+def _divides_among_loaders(source: StreamSource, division: Division, is_repeatable: bool) -> bool:
     """Return whether the dataset asks for its loader's id and, if repeatable, gives two loaders different samples."""
     first = _try_part(source, division, share=0, loader=0)
     assert first.part.info is not None
@@ -129,7 +129,7 @@ def _choose_resuming(dry_run: _DryRun, is_repeatable: bool) -> Resuming:
     return "pass" if hasattr(dataset, "set_epoch") else "start"
 
 
-def _try_part(source: Source, division: Division, share: int, loader: int) -> _DryRun:
+def _try_part(source: StreamSource, division: Division, share: int, loader: int) -> _DryRun:
     """Read the first samples that one loader of one share would get."""
     with _watch_environment() as variables:
         part = Part(source, division, share, loader)

@@ -63,7 +63,7 @@ class Division:
     has_slice: bool = False
 
 
-class Source(NamedTuple):
+class StreamSource(NamedTuple):
     """A function that returns a new copy of a dataset, the setting that names it, and the seed of its reading."""
 
     make: Callable[[], Any]
@@ -71,7 +71,7 @@ class Source(NamedTuple):
     seed: int
 
 
-class Chunk(NamedTuple):
+class StreamChunk(NamedTuple):
     """Consecutive samples of a part, whether its pass has ended, and the part's state after them, if it was wanted."""
 
     samples: list[Any]
@@ -88,7 +88,7 @@ class Part:
         generators: the states of the global generators that the dataset draws from.
     """
 
-    def __init__(self, source: Source, division: Division, share: int, loader: int) -> None:
+    def __init__(self, source: StreamSource, division: Division, share: int, loader: int) -> None:
         self._source = source
         self._division = division
         self._share = share
@@ -120,7 +120,7 @@ class Part:
         with self._activate():
             return states.have_advanced()
 
-    def read(self, size: int, with_state: bool = False) -> Chunk:
+    def read(self, size: int, with_state: bool = False) -> StreamChunk:
         """Return the next `size` samples, or fewer if the pass ends before."""
         samples: list[Any] = []
         with self._activate():
@@ -134,10 +134,10 @@ class Part:
                     break
                 samples.append(sample)
         state = {"pass": self._pass, "count": self._count, "saved": self._saved, "generators": tuple(self.generators)}
-        return Chunk(samples, len(samples) < size, state if with_state else None)
+        return StreamChunk(samples, len(samples) < size, state if with_state else None)
 
     def resume(self, state: Mapping[str, Any]) -> None:
-        """Bring a new part to the position of a `Chunk.state`, by the method that `Division.resuming` names."""
+        """Bring a new part to the position of a `StreamChunk.state`, by the method that `Division.resuming` names."""
         resuming = self._division.resuming
         if resuming == "anew":
             self._pass = state["pass"] + (state["count"] > 0)  # skip the rest of a pass that has begun

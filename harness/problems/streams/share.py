@@ -11,14 +11,14 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
 
 from harness.errors import UserError
-from harness.problems.streams.part import Chunk, Division
+from harness.problems.streams.part import Division, StreamChunk
 from harness.problems.streams.sketch import Sketch
 
 
 class PartReader(Protocol):
     """A `Part` in this process, or in a loader process."""
 
-    def read(self, size: int, with_state: bool) -> Chunk:
+    def read(self, size: int, with_state: bool) -> StreamChunk:
         """Return the next chunk. All calls have the same arguments."""
 
     def resume(self, state: Mapping[str, Any]) -> None:

@@ -22,7 +22,7 @@ from harness.problems.streams.alone import LOCK, alone, lacks_variables
 from harness.problems.streams.cursor import Cursor
 from harness.problems.streams.division import GIVE_A_SEED, REPETITIONS, find_division
 from harness.problems.streams.libraries import SeededWebDataset, is_of_datasets, is_webdataset, seed_webdataset
-from harness.problems.streams.part import Division, Source
+from harness.problems.streams.part import Division, StreamSource
 from harness.problems.streams.samples import Fingerprint
 from harness.problems.streams.share import StreamShare
 from harness.problems.streams.sketch import Sketch
@@ -84,7 +84,7 @@ class Stream:
         self._head_samples = head_samples
         self._first: list[Fingerprint] = []  # the first samples of the first reading, which later ones should repeat
         self._cursors: list[Cursor] = []  # the most recently used cursor comes last
-        self.source = Source(make_divided or make, field, seed)
+        self.source = StreamSource(make_divided or make, field, seed)
         self.shares: dict[int, StreamShare] = {}
         self.must_repeat = False
         self._divisions: dict[tuple[int, int, int], Division] = {}  # the results of `divide`, by its arguments

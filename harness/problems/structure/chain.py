@@ -22,7 +22,7 @@ from harness.problems.structure.decoders import Rescaling, decoder_names
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]  # the positional and the keyword arguments of a call
 
 
-class Decoder(NamedTuple):
+class DecoderParts(NamedTuple):
     """The parts of a Hugging Face decoder."""
 
     embeddings: nn.Module
@@ -59,7 +59,7 @@ class DecoderBlock(nn.Module):
         return output[0] if isinstance(output, tuple) else output
 
 
-def decoder_of(model: Any) -> Decoder | None:
+def decoder_of(model: Any) -> DecoderParts | None:
     """Return the parts of a decoder of the Llama or GPT-2 kind, also inside peft's wrapper; None for other models."""
     model = model.get_base_model() if hasattr(model, "get_base_model") else model
     names = decoder_names(model)
@@ -73,7 +73,7 @@ def decoder_of(model: Any) -> Decoder | None:
     last = nn.Sequential(norm, head)
     if not rescaling.is_identity:
         last.append(rescaling)
-    return Decoder(embeddings, nn.ModuleList(blocks), last)
+    return DecoderParts(embeddings, nn.ModuleList(blocks), last)
 
 
 def is_chain(model: nn.Module) -> bool:

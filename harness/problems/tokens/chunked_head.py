@@ -20,7 +20,7 @@ from harness.problems.dry_runs import dry_run_model, first_samples
 from harness.problems.layered import FeatureSplit, Layered
 from harness.problems.outline import shapes_of
 from harness.problems.structure.decoders import Rescaling, decoder_names
-from harness.problems.tokens.losses import Chunks, of_hidden
+from harness.problems.tokens.losses import LossChunks, of_hidden
 
 CHUNKED = "_returns_losses"  # an attribute of an output layer that must not be checkpointed; see `mark_head_`
 LATE = "_has_late_gradients"  # an attribute of an output layer; see `postpone_gradients_`
@@ -60,7 +60,7 @@ def postpone_gradients_(model: nn.Module) -> None:
 
 
 @contextmanager
-def returning_losses(model: nn.Module, targets: Tensor, chunks: Chunks) -> Iterator[None]:
+def returning_losses(model: nn.Module, targets: Tensor, chunks: LossChunks) -> Iterator[None]:
     """Make a model, or its last layers, return per-token losses of shape (batch, context) within this context."""
     head = output_layer(model)
     head_losses = list[Tensor]()
@@ -76,7 +76,7 @@ def returning_losses(model: nn.Module, targets: Tensor, chunks: Chunks) -> Itera
         yield
 
 
-def _compute_head_losses(head: nn.Linear, targets: Tensor, chunks: Chunks, hidden: Tensor) -> Tensor:
+def _compute_head_losses(head: nn.Linear, targets: Tensor, chunks: LossChunks, hidden: Tensor) -> Tensor:
     split = vars(head).get(SPLIT, HeadSplit())
     targets = targets[: len(hidden)]  # the hidden states lack the last rows if a pipeline has left out its padding
     hidden = hidden if split.hidden is None else split.hidden(hidden)

@@ -24,7 +24,7 @@ from harness.problems.structure.decoders import Rescaling
 IGNORED = -100  # the target that torch's cross entropy leaves out
 
 
-class Chunks(NamedTuple):
+class LossChunks(NamedTuple):
     """How a loss is computed in chunks.
 
     Args:
@@ -49,7 +49,7 @@ def of_logits(logits: Tensor, targets: Tensor, split: FeatureSplit | None, in_fl
 
 
 def of_hidden(
-    hidden: Tensor, weight: Tensor, bias: Tensor | None, targets: Tensor, split: FeatureSplit | None, chunks: Chunks
+    hidden: Tensor, weight: Tensor, bias: Tensor | None, targets: Tensor, split: FeatureSplit | None, chunks: LossChunks
 ) -> Tensor:
     """Return the loss of each token, in the shape of the targets, from the input and the weights of the head."""
     device = hidden.device.type
@@ -143,7 +143,7 @@ class _Head:
         gradients: the gradients of these three from the chunks so far; None where none is needed.
     """
 
-    def __init__(self, hidden: Tensor, weight: Tensor, bias: Any, chunks: Chunks, needed: Sequence[bool]) -> None:
+    def __init__(self, hidden: Tensor, weight: Tensor, bias: Any, chunks: LossChunks, needed: Sequence[bool]) -> None:
         self._hidden = hidden
         self._weight = weight.to(hidden.dtype)
         self._bias = None if bias is None else bias.to(hidden.dtype)
@@ -185,7 +185,7 @@ class _OfHidden(torch.autograd.Function):
         bias: Tensor | None,
         targets: Tensor,
         split: FeatureSplit | None,
-        chunks: Chunks,
+        chunks: LossChunks,
     ) -> Tensor:
         needed = [is_needed and chunks.early_gradients for is_needed in ctx.needs_input_grad[:3]]  # early gradients
         head = _Head(hidden, weight, bias, chunks, needed)

@@ -15,7 +15,7 @@ from harness.problems.evaluation.classes import logits_of
 from harness.problems.layered import FeatureSplit, Layered
 from harness.problems.structure.decoders import Rescaling
 from harness.problems.tokens.chunked_head import check_head, returning_losses
-from harness.problems.tokens.losses import Chunks, mean_of, of_logits
+from harness.problems.tokens.losses import LossChunks, mean_of, of_logits
 from harness.problems.tokens.transformer_layers import Sizes, tensor_plan, transformer
 from harness.rules import Count, Positive, Within, optional
 
@@ -66,7 +66,7 @@ class NextToken(Layered):
         """Return a context in which the model's output layer computes the loss in chunks, if that is asked for."""
         if self.loss_chunk_tokens is None:
             return super().expecting(model, targets)
-        chunks = Chunks(self.loss_chunk_tokens, self.float32_logits, self.rescaling, early_gradients=True)
+        chunks = LossChunks(self.loss_chunk_tokens, self.float32_logits, self.rescaling, early_gradients=True)
         return returning_losses(model, targets, chunks)
 
     @override

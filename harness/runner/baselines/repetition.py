@@ -22,7 +22,7 @@ from harness.runner.setup import Setup
 SHORT_S = 2.0  # a run or a baseline that trains for at most this long is timed several times
 
 
-class Timing(NamedTuple):
+class RelativeTime(NamedTuple):
     """A measured time divided by the recorded one, and the fraction of it that other programs took."""
 
     factor: float
@@ -43,7 +43,7 @@ class _TimesOnly(Monitor):
 
 
 @dataclass(frozen=True)
-class Span:
+class FirstSamples:
     """The first samples of a recorded run, over which its throughput counts.
 
     Args:
@@ -59,7 +59,7 @@ class Span:
     exchange_s: float = 0.0
 
     @classmethod
-    def of(cls, setup: Setup, summary: Summary, over: str) -> Span:
+    def of(cls, setup: Setup, summary: Summary, over: str) -> FirstSamples:
         """Return the span of a recorded run. `over` is "target" or "run", like `speedup/throughput_over`."""
         run_s = summary["time/run_s"]
         if over == "run":
@@ -91,7 +91,7 @@ class Span:
         """Whether a repetition takes little time."""
         return self.repetition_s <= SHORT_S
 
-    def repeat(self, update: Callable[[int], None]) -> Timing:
+    def repeat(self, update: Callable[[int], None]) -> RelativeTime:
         """Train on these samples again, and return their timing. `update` receives the samples so far."""
         setup = self.setup
         program = make_program(setup, probes=True)
@@ -115,4 +115,6 @@ class Span:
         stamps = list(map(stamp_point, group_by_point(snapshots, setup.num_workers)))  # each point's counts and times
         samples = [0, *(stamp.samples + stamp.in_flight for stamp in stamps)]  # in flight: done, but not yet counted
         seconds = float(np.interp(self.samples, samples, [0.0, *(stamp.time_s for stamp in stamps)]))
-        return Timing((seconds + self.exchange_s) / self.seconds, execution.metrics.get("perf/disturbed_frac", 0.0))
+        return RelativeTime(
+            (seconds + self.exchange_s) / self.seconds, execution.metrics.get("perf/disturbed_frac", 0.0)
+        )

@@ -25,7 +25,7 @@ from harness.records.noise import SELF_MARGIN, TIMING_MARGIN, estimate_timing_ma
 from harness.records.speedup import ROLES
 from harness.records.time_scale import MEDIAN, RECORD_AGE, TIMING_FACTOR, TIMINGS
 from harness.runner.baselines.references import References
-from harness.runner.baselines.repetition import SHORT_S, Span, Timing
+from harness.runner.baselines.repetition import SHORT_S, FirstSamples, RelativeTime
 from harness.runner.setup import Setup
 from harness.settings.invocation import BASELINE_PART
 from harness.terminal.progress import Progress
@@ -51,7 +51,7 @@ class CommandTimings:
         self._progress = progress
         self._is_own_job = setup.invocation.part == BASELINE_PART  # a Slurm job for the baseline, timed only once
         self._stored = {entry.id: entry.created for entry in index.entries()}  # the dates of earlier commands' runs
-        self._timings: dict[str, list[Timing]] = {}  # by the id of the baseline
+        self._timings: dict[str, list[RelativeTime]] = {}  # by the id of the baseline
         self._file: Path | None = None
         self.command_id = new_run_id()
         sweep = setup.invocation.sweep
@@ -64,7 +64,7 @@ class CommandTimings:
         """Read the lines that this command's jobs have appended to the sweep's file."""
         for line in read_lines(self._file).entries if self._file else ():
             if line["command_id"] == self.command_id and "timings" in line:
-                self._timings[line["run_id"]] = [Timing(*timing) for timing in line["timings"]]
+                self._timings[line["run_id"]] = [RelativeTime(*timing) for timing in line["timings"]]
             elif line["command_id"] == self.command_id:  # `announce_run` says that the run is not of an earlier command
                 self._stored.pop(line["run_id"], None)
 
@@ -94,14 +94,14 @@ class CommandTimings:
         """Tell later jobs that this command has made a run, which may become their baseline."""
         self._share({"run_id": run_id})
 
-    def _measure(self, reference: Reference, role: str, may_repeat: bool) -> list[Timing]:
+    def _measure(self, reference: Reference, role: str, may_repeat: bool) -> list[RelativeTime]:
         """Return a baseline's timings. Its recorded time is one of them only if this command has measured it."""
         assert reference.setup is not None
         summary = reference.summary
         timings = []
         if summary["run/id"] not in self._stored or self._is_own_job:
-            timings.append(Timing(factor=1.0, disturbed_frac=summary.get("perf/disturbed_frac", 0.0)))
-        span = Span.of(reference.setup, summary, over="target" if "target/samples_per_s" in summary else "run")
+            timings.append(RelativeTime(factor=1.0, disturbed_frac=summary.get("perf/disturbed_frac", 0.0)))
+        span = FirstSamples.of(reference.setup, summary, over="target" if "target/samples_per_s" in summary else "run")
         if self._is_own_job or not may_repeat or span.repetition_s > LONGEST_S:
             return timings
         return _repeat_span(span, timings, ROLES[role], ENOUGH_ALONE_S if role == "alone" else ENOUGH_S, self._progress)
@@ -111,25 +111,25 @@ class CommandTimings:
             append_line(self._file, to_json({"command_id": self.command_id} | line))
 
 
-def find_short_span(setup: Setup, summary: Summary, baseline: Reference | None) -> Span | None:
+def find_short_span(setup: Setup, summary: Summary, baseline: Reference | None) -> FirstSamples | None:
     """Return the part of a run that has to be timed again; None unless it is short, and its baseline is timed too."""
     if baseline is None or baseline.setup is None or baseline.extent != "full" or "perf/samples_per_s" not in summary:
         return None
     have_reached = "target/samples_per_s" in summary and "target/samples_per_s" in baseline.summary
-    span = Span.of(setup, summary, over="target" if have_reached else "run")
+    span = FirstSamples.of(setup, summary, over="target" if have_reached else "run")
     return span if span.is_short and not setup.hardware.joins_world else None  # a launcher's ranks run only one program
 
 
-def time_short_run(span: Span, progress: Progress) -> Summary:
+def time_short_run(span: FirstSamples, progress: Progress) -> Summary:
     """Repeat a short run, and return the summary entries of its timings."""
-    timings = _repeat_span(span, [Timing(factor=1.0, disturbed_frac=0.0)], "the run", ENOUGH_S, progress)
+    timings = _repeat_span(span, [RelativeTime(factor=1.0, disturbed_frac=0.0)], "the run", ENOUGH_S, progress)
     timings_s = [timing.factor * span.seconds for timing in timings]
     return {TIMINGS: timings_s, MEDIAN: statistics.median(timings_s)} if len(timings) > 1 else {}
 
 
 def _repeat_span(
-    span: Span, timings: list[Timing], name: str, enough_s: Mapping[int, float], progress: Progress
-) -> list[Timing]:
+    span: FirstSamples, timings: list[RelativeTime], name: str, enough_s: Mapping[int, float], progress: Progress
+) -> list[RelativeTime]:
     """Return `timings` with the missing ones added. Stop early as `enough_s` says, or with a note after a failure."""
     num_timings = min(MOST_TIMINGS, math.ceil(SHORT_S / span.repetition_s)) if span.is_short else 1
     if len(timings) >= num_timings:

@@ -205,12 +205,12 @@ class _Search:
         if self.kept.were_cut and (short := size.shorten_run(baseline, size.CUT_FRACTION * samples)):
             return self._measure_briefly(short, "an earlier job ended during a baseline")
 
-        # Otherwise run it. A `Pace` raises `TooLong` if the baseline turns out to be too slow.
+        # Otherwise run it. A `PaceWatcher` raises `TooLong` if the baseline turns out to be too slow.
         run_summary = self.ended.summary if self.ended else {}
         expected_samples = min(samples, run_summary.get("progress/sample", samples))
         delays_run = self.setup.invocation.part != BASELINE_PART  # on Slurm, a baseline may be a job of its own
         may_cut = may_shorten and delays_run and size.shorten_run(baseline) is not None
-        watch = size.Pace(expected_samples, run_summary.get("time/run_s", 0.0)) if may_cut else None
+        watch = size.PaceWatcher(expected_samples, run_summary.get("time/run_s", 0.0)) if may_cut else None
         # The problem's learning rate may diverge where the run's own optimizer does not.
         may_diverge = role == "alone" or _has_other_defaults(baseline, self.setup)
         try:

@@ -148,7 +148,7 @@ class TooLong(KeyboardInterrupt):
         self.samples_per_s = samples_per_s
 
 
-class Pace:
+class PaceWatcher:
     """Watches a baseline's progress, and ends the baseline if it would take too long.
 
     Args:

@@ -21,7 +21,7 @@ from harness.core.checkpoints.faults import Faults
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError, guard_optional_check
 from harness.problems.dry_runs import dry_run_model, first_samples
-from harness.runner.baselines.size import FEW_OBSERVATIONS, Pace, TooLong
+from harness.runner.baselines.size import FEW_OBSERVATIONS, PaceWatcher, TooLong
 from harness.runner.baselines.trials import run_and_score, try_setup
 from harness.runner.check import check_setup
 from harness.runner.checks.budget import why_length_matters
@@ -118,7 +118,7 @@ class Trials:
         trained = [0]  # the samples of each trial so far
         with self._progress.phase(label, None, of="samples in trials", rate="") as update:
 
-            def watch(pace: Pace | None, samples: int) -> None:
+            def watch(pace: PaceWatcher | None, samples: int) -> None:
                 trained[-1] = samples
                 update(sum(trained))
                 if pace is not None and samples > first_samples:
@@ -130,7 +130,7 @@ class Trials:
                     key = number, trial, level
                     if key not in self._results:
                         trained.append(0)
-                        pace = Pace(self._paced_samples) if is_paced else None
+                        pace = PaceWatcher(self._paced_samples) if is_paced else None
                         self._results[key] = _run_trial(machine, trial, partial(watch, pace))
                     results.append(self._results[key])
                     result_by_rate[dict(trial.settings)[RATE]] = self._results[key]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from omegaconf import DictConfig
 
-from harness.records.jobs import AUTO, Command, Job, jobs_of
+from harness.records.jobs import AUTO, Command, LauncherJob, jobs_of
 from harness.records.secret_values import list_variables, reveal_secrets
 from harness.settings.folders import folders
 from harness.settings.from_environment import FromEnvironment, dotted
@@ -20,7 +20,7 @@ def describe_command(
     config: DictConfig, invocation: Invocation, from_environment: Sequence[FromEnvironment], problem: str
 ) -> Command:
     """Return what identifies a command if it trains this problem, with the jobs that may repeat it."""
-    jobs = [Job(AUTO)] if config.get("resume") == AUTO else jobs_of(os.environ)
+    jobs = [LauncherJob(AUTO)] if config.get("resume") == AUTO else jobs_of(os.environ)
     runs_dir = Path(invocation.hydra.runtime.cwd, config.runs_dir)
     users_folders = (invocation.hydra.runtime.cwd, *list_users_folders(invocation))
     choices = {**invocation.choices, "problem": problem}

@@ -20,7 +20,7 @@ FREAKS = 10  # for every so many rounds, one of the fastest is ignored as an out
 
 
 @dataclass(frozen=True)
-class Timing:
+class StepTime:
     """The seconds of a step on one clock. A native kernel has no separate time for reading its samples.
 
     Args:
@@ -38,11 +38,11 @@ class Timing:
         return self.loading_s + self.computing_s
 
 
-Round = Sequence[Timing]  # a timing of each step
+Round = Sequence[StepTime]  # a timing of each step
 Measurement = Sequence[Round]
 
 
-class Verdict(NamedTuple):
+class StepTimes(NamedTuple):
     """The time of each step.
 
     Args:
@@ -50,18 +50,18 @@ class Verdict(NamedTuple):
         is_steady: whether workers and rounds agree. The times may still be far from those of earlier commands.
     """
 
-    timings: list[Timing]
+    timings: list[StepTime]
     doubt: str
     is_steady: bool
 
 
-def judge_measurements(measurements: Sequence[Measurement], earlier_s: Sequence[Sequence[float]]) -> Verdict:
+def judge_measurements(measurements: Sequence[Measurement], earlier_s: Sequence[Sequence[float]]) -> StepTimes:
     """Return the latest measurement that can be trusted, or else the fastest one with its doubt.
 
     Args:
         earlier_s: for each step, the times that the last few commands have measured.
 
-    >>> rounds = [[Timing(0.0, step_s)] for step_s in (0.0134, 0.0134, 0.0129, 0.0057, 0.0068)]
+    >>> rounds = [[StepTime(0.0, step_s)] for step_s in (0.0134, 0.0134, 0.0129, 0.0057, 0.0068)]
     >>> judge_measurements([rounds], [[]]).doubt
     'it took 12.9 ms in most rounds, but 5.7 ms in another'
     """
@@ -70,14 +70,14 @@ def judge_measurements(measurements: Sequence[Measurement], earlier_s: Sequence[
         timings = average_rounds(measurement)
         disagreement = _compare_workers(measurement) or _compare_rounds(timings, measurements)
         doubt = disagreement or _compare_with_earlier(timings, earlier_s, is_repeated=len(measurements) > 1)
-        verdict = Verdict(timings, doubt, is_steady=not disagreement)
+        verdict = StepTimes(timings, doubt, is_steady=not disagreement)
         if not doubt:
             return verdict
         verdicts.append(verdict)
     return min(verdicts, key=lambda verdict: _find_level_s(verdict.timings))
 
 
-def average_rounds(rounds: Measurement) -> list[Timing]:
+def average_rounds(rounds: Measurement) -> list[StepTime]:
     """Return each step's median, after all rounds are scaled to one speed. Plain medians could mix two rounds."""
     levels_s = list(map(_find_level_s, rounds))
     scales = [median(levels_s) / level_s for level_s in levels_s]
@@ -85,7 +85,7 @@ def average_rounds(rounds: Measurement) -> list[Timing]:
     for timings in zip(*rounds, strict=True):
         loading_s = median(scale * timing.loading_s for scale, timing in zip(scales, timings, strict=True))
         computing_s = median(scale * timing.computing_s for scale, timing in zip(scales, timings, strict=True))
-        averages.append(Timing(loading_s, computing_s, fmean(timing.disturbed_frac for timing in timings)))
+        averages.append(StepTime(loading_s, computing_s, fmean(timing.disturbed_frac for timing in timings)))
     return averages
 
 
@@ -111,7 +111,7 @@ def _are_uneven(workers_s: Sequence[float]) -> bool:
     return max(workers_s) > FAR * typical_s or typical_s > FAR * min(workers_s)
 
 
-def _compare_rounds(timings: Sequence[Timing], measurements: Sequence[Measurement]) -> str:
+def _compare_rounds(timings: Sequence[StepTime], measurements: Sequence[Measurement]) -> str:
     """Return a doubt if a step was much faster in some rounds. Those of a rejected measurement count too."""
     for index, timing in enumerate(timings):
         rounds_s: list[float] = []
@@ -123,7 +123,7 @@ def _compare_rounds(timings: Sequence[Timing], measurements: Sequence[Measuremen
     return ""
 
 
-def _compare_with_earlier(timings: Sequence[Timing], earlier_s: Sequence[Sequence[float]], is_repeated: bool) -> str:
+def _compare_with_earlier(timings: Sequence[StepTime], earlier_s: Sequence[Sequence[float]], is_repeated: bool) -> str:
     """Return a doubt if a step is far from its usual time. A shorter time needs only one repetition to be believed."""
     for timing, times_s in zip(timings, earlier_s, strict=True):
         if not times_s:

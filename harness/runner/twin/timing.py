@@ -38,7 +38,7 @@ from harness.runner.program.making import make_program
 from harness.runner.program.sparse_tables import find_sparse_tables
 from harness.runner.scaling import Scaling
 from harness.runner.setup import Setup, find_usual_chunk
-from harness.runner.twin.rounds import Measurement, Timing, Verdict, judge_measurements
+from harness.runner.twin.rounds import Measurement, StepTime, StepTimes, judge_measurements
 from harness.target import Target
 from harness.terminal.caveats import DISTURBED
 
@@ -72,7 +72,7 @@ def time_steps(setups: Sequence[Setup], update: Callable[[int], None]) -> list[O
     return steps
 
 
-def _identify_step(setup: Setup, price: Timing) -> str:
+def _identify_step(setup: Setup, price: StepTime) -> str:
     """Return the key under which a step's times are stored. The price in it separates models whose code differs."""
     assert isinstance(setup.hardware, Simulated)
     pin_policy = None if setup.hardware.memory is None else setup.hardware.memory.pin_policy
@@ -81,7 +81,7 @@ def _identify_step(setup: Setup, price: Timing) -> str:
 
 def _measure_until_settled(
     timers: Sequence[Setup], earlier_s: Sequence[Sequence[float]], update: Callable[[int], None]
-) -> Verdict:
+) -> StepTimes:
     """Measure the steps once, and again as long as there is a doubt, up to `MOST_MEASUREMENTS` times."""
     groups = _group_timers(timers)
     finished_rounds = count(1)  # counts over all measurements, whereas `_measure_rounds` starts at 1 in each
@@ -102,10 +102,10 @@ def _measure_rounds(
         groups: the indices of the timers that share workers, and take turns in slices.
         update: gets the number of finished rounds.
     """
-    rounds: list[list[Timing]] = []
+    rounds: list[list[StepTime]] = []
     begin_s = time.monotonic()
     while len(rounds) < ROUNDS and (not rounds or time.monotonic() < begin_s + ENOUGH_S):
-        timings: dict[int, Timing] = {}
+        timings: dict[int, StepTime] = {}
         for group in groups:
             timings.update(zip(group, _time_slices([timers[index] for index in group]), strict=True))
         rounds.append([timings[index] for index in range(len(timers))])
@@ -140,7 +140,7 @@ def _can_share_workers(timer: Setup) -> bool:
         return not communicates(lambda: problem.loss(model, batch))
 
 
-def _fit_step(setup: Setup, timer: Setup, price: Timing, real: Timing) -> OwnStep:
+def _fit_step(setup: Setup, timer: Setup, price: StepTime, real: StepTime) -> OwnStep:
     """Return the step with the factor and the extra loading time that make its price equal its real time."""
     step = OwnStep(setup.work, real.step_s, factor=1.0, disturbed_frac=real.disturbed_frac)
     if setup.work.is_native:  # the factor does not scale a kernel's cache misses, so it cannot be found by division
@@ -178,17 +178,17 @@ def make_timer(setup: Setup) -> Setup:
     return replace(setup, algorithm=timer, hardware=hardware, data=data, settings=settings, scaling=Scaling())
 
 
-def _price_step(timer: Setup) -> Timing:
+def _price_step(timer: Setup) -> StepTime:
     """Return the virtual seconds of a step."""
     steps = KERNEL_SAMPLES if isinstance(timer.algorithm, KernelTimer) else FEWEST_STEPS
     execution = _execute_program(_make_timer_program(timer, steps * timer.step_samples), timer.hardware)
     if isinstance(timer.algorithm, StepTimer):
-        return Timing(execution.metrics[f"{LOADING}_mean"], execution.metrics[f"{COMPUTING}_mean"])
+        return StepTime(execution.metrics[f"{LOADING}_mean"], execution.metrics[f"{COMPUTING}_mean"])
     busy_s = sum(worker.finish_s - worker.idle_s for worker in execution.workers)
-    return Timing(0.0, busy_s / max(observation.samples for observation in execution.observations))
+    return StepTime(0.0, busy_s / max(observation.samples for observation in execution.observations))
 
 
-def _time_slices(timers: Sequence[Setup]) -> list[Timing]:
+def _time_slices(timers: Sequence[Setup]) -> list[StepTime]:
     """Return the real seconds of some steps in one round, in which they take turns on the same workers."""
     turns = []
     for timer in timers:
@@ -210,7 +210,7 @@ def _time_slices(timers: Sequence[Setup]) -> list[Timing]:
     equal_cores = _count_equal_cores()
     timings = []
     for index, turn in enumerate(turns):
-        timing = Timing(metrics[f"{LOADING}/{index}_mean"], metrics[f"{COMPUTING}/{index}_mean"], disturbed_frac)
+        timing = StepTime(metrics[f"{LOADING}/{index}_mean"], metrics[f"{COMPUTING}/{index}_mean"], disturbed_frac)
         if turn.cores <= equal_cores:
             workers_s = tuple(metrics[f"{WORKER_STEP}/{index}/{rank}_mean"] for rank in range(turn.cores))
             timing = replace(timing, workers_s=workers_s)

@@ -1,7 +1,8 @@
 """The history of a storage, from which any range of its bytes can be computed.
 
 Writes that are overwritten later are not replayed. If all remaining writes are `Fill`s, such as random draws, constants
-and copies, only the range is computed. If one of them is a `Call` of any other operator, the whole storage is computed.
+and copies, only the range is computed. If one of them is a `DeferredCall` of any other operator, the whole storage
+is computed.
 """
 
 from collections.abc import Callable, Sequence
@@ -31,7 +32,7 @@ class Memory:
     nbytes: int
     depth: int = 0
     is_of_file: bool = False
-    writes: list[Fill | Call] = field(default_factory=list)
+    writes: list[Fill | DeferredCall] = field(default_factory=list)
 
     def whole(self) -> View:
         """Return a view of all bytes of the storage after its writes so far."""
@@ -49,7 +50,7 @@ class Memory:
             del recent[key]
         return whole[span.start : span.stop]
 
-    def _list_needed_writes(self, version: int, span: range) -> list[Fill | Call]:
+    def _list_needed_writes(self, version: int, span: range) -> list[Fill | DeferredCall]:
         """Return the writes that touch a range of bytes, beginning with the last write that overwrites all of it."""
         needed = []
         for write in reversed(self.writes[:version]):
@@ -127,7 +128,7 @@ class Fill:
 
 
 @dataclass(frozen=True)
-class Call:
+class DeferredCall:
     """A call of an operator, with views in place of its large tensors.
 
     Args:
@@ -181,7 +182,7 @@ def copy_part_(source: View, part: torch.Tensor, first: int) -> None:
     part.copy_(flat.box([first], part.shape).value({}))
 
 
-def _replay_writes(writes: Sequence[Fill | Call], span: range, recent: Recent) -> torch.Tensor:
+def _replay_writes(writes: Sequence[Fill | DeferredCall], span: range, recent: Recent) -> torch.Tensor:
     block = torch.empty(len(span), dtype=torch.uint8)
     for write in writes:
         write.apply_(block, span.start, recent)

@@ -24,7 +24,7 @@ from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import _disable_current_modes, tree_leaves, tree_map_only
 from harness.state.deferred.draws import can_skip, draw_part_, skip_
 from harness.state.deferred.mapped import MappedFiles
-from harness.state.deferred.memory import Call, Fill, Memory, Recent, View, copy_part_, generator_in
+from harness.state.deferred.memory import DeferredCall, Fill, Memory, Recent, View, copy_part_, generator_in
 
 aten = torch.ops.aten
 _ALLOCATES = {"empty", "empty_like", "empty_strided", "empty_permuted", "new_empty", "new_empty_strided"}
@@ -149,8 +149,8 @@ class Recording(DispatchMode):
         with self:  # torch leaves a mode while that handles an operator, but the fill must be recorded too
             return fill_(tensor, **{key: kwargs[key] for key in kwargs.keys() & {"generator"}})
 
-    def _record_write(self, target: View, func: Any, args: tuple, kwargs: dict) -> Fill | Call:
-        """Return the record of an in-place operator: a `Fill` if any slice can be replayed alone, else a `Call`."""
+    def _record_write(self, target: View, func: Any, args: tuple, kwargs: dict) -> Fill | DeferredCall:
+        """Return the record of an in-place operator: a `Fill` if any slice can be replayed alone."""
         state = _read_generator_state(func, args, kwargs)
         is_contiguous = args[0].is_contiguous()
         # Random draws, constants and copies can be sliced. A draw is skipped, which still advances its generator.
@@ -171,7 +171,7 @@ class Recording(DispatchMode):
             return Fill(target, partial(copy_part_, source))
         frozen_args = self._freeze_arguments(args)
         frozen_kwargs = self._freeze_arguments(kwargs)
-        call = Call(target, func, frozen_args, frozen_kwargs, None, state, overwrites=is_copy and is_contiguous)
+        call = DeferredCall(target, func, frozen_args, frozen_kwargs, None, state, overwrites=is_copy and is_contiguous)
         # Run the operator now as well, and drop its result, since it may advance a generator or raise an error.
         if state is not None or not (is_copy or torch.Tag.pointwise in func.tags):
             self._run_now(func, (target.value({}), *args[1:]), kwargs)
@@ -210,7 +210,7 @@ class Recording(DispatchMode):
             target.memory.depth = depth
             # Record the dtype, since the default may have changed by the time of the replay.
             dtype = {"dtype": output.dtype} if not tensors else {}
-            call = Call(target, func, frozen_args, frozen_kwargs | dtype, positions[id(output)], state)
+            call = DeferredCall(target, func, frozen_args, frozen_kwargs | dtype, positions[id(output)], state)
             target.memory.writes.append(call)
             return tensor
 

@@ -10,7 +10,7 @@ from run_models import average_snapshots
 from simulated_ranks import results
 
 from algorithms.parts.mixing.graphs import Exponential, Star
-from algorithms.parts.mixing.matrices import Exchange
+from algorithms.parts.mixing.matrices import GossipStep
 from harness.core.contract.observation import Observation
 from harness.errors import UserError
 from harness.runner.program.making import make_program
@@ -54,7 +54,7 @@ def test_push_sum_averages_to_the_true_mean(mixing):
         pushed = torch.cat([start[worker.rank], torch.ones(1, dtype=torch.float64)])
         (row,) = mixing.rows(workers, worker.rank)
         for _ in range(80):
-            Exchange(pushed, row).finish()
+            GossipStep(pushed, row).finish()
         return pushed[:-1] / pushed[-1], pushed[-1]
 
     ends = results(push, workers)

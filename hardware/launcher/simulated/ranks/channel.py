@@ -11,7 +11,7 @@ from hardware.launcher.simulated.ranks.arena import Arena, Parcel
 from hardware.launcher.simulated.ranks.engine import RankEngine, RankPart
 from hardware.simulated.communication.exchange import Route
 from hardware.simulated.communication.fabric import GroupKey
-from hardware.simulated.communication.values import Call
+from hardware.simulated.communication.values import RankCall
 from hardware.simulated.devices.interfaces import AnyChannel
 
 
@@ -56,7 +56,7 @@ class RankChannel:
         self,
         number: int,
         rank: int,
-        call: Call,
+        call: RankCall,
         combine: Callable,
         kind: str,
         payload_bytes: float,

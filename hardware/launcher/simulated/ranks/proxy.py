@@ -20,7 +20,7 @@ from hardware.launcher.simulated.ranks.wire import Ended
 from hardware.simulated.communication import values
 from hardware.simulated.communication.channel import Channel
 from hardware.simulated.communication.exchange import Part
-from hardware.simulated.communication.values import Call
+from hardware.simulated.communication.values import RankCall
 from hardware.simulated.devices.packing import Packer
 from hardware.simulated.devices.shared_core import SharedCore
 from hardware.simulated.devices.streams import Stream, StreamDevice
@@ -221,7 +221,7 @@ class Proxy:
         input_tensors = [tensors[place] for place in inputs]
         output_tensors = [tensors[place] for place in written]
         collective, rank, kind, payload_bytes, root, unequal = rest
-        call = Call(operation, [tensors[place] for place in matched], input_tensors, output_tensors, gives, factor)
+        call = RankCall(operation, [tensors[place] for place in matched], input_tensors, output_tensors, gives, factor)
         combiner = _find_combine(*combine)
         part = self._channels[channel].meet(collective, rank, call, combiner, kind, payload_bytes, root, unequal)
         sparse = {place: tensors[place] for place in written if isinstance(specs[place], bytes)}

@@ -9,14 +9,14 @@ import numpy as np
 from hardware.launcher.common.options import Options
 from hardware.launcher.simulated.ranks.environment import environments
 from hardware.launcher.simulated.spawns.child import Child
-from hardware.launcher.simulated.spawns.server import Request
+from hardware.launcher.simulated.spawns.server import SpawnRequest
 from hardware.simulated.machine import Simulated
 from harness.errors import require
 
 MAX_RANKS = 4096  # each is a process of this machine
 
 
-class Layout(NamedTuple):
+class SpawnLayout(NamedTuple):
     """A spawn's hardware, which has a worker for each rank, each rank's environment and process, and notes."""
 
     hardware: Simulated
@@ -26,8 +26,8 @@ class Layout(NamedTuple):
 
 
 def laid_out(
-    hardware: Simulated, options: Options, requests: Sequence[Request], num_gpus: int, restarts: Sequence[int]
-) -> Layout:
+    hardware: Simulated, options: Options, requests: Sequence[SpawnRequest], num_gpus: int, restarts: Sequence[int]
+) -> SpawnLayout:
     """Return the layout of a spawn. The ranks of one parent are one node.
 
     Args:
@@ -60,4 +60,4 @@ def laid_out(
         children.append(replace(child, variables={"LOCAL_WORLD_SIZE": local_size, **child.variables}))
         # The rank counts its GPUs by this variable before it begins, and then gets the child's value.
         environment["LOCAL_WORLD_SIZE"] = str(max(int(local_size), num_gpus))
-    return Layout(hardware, rank_environments, children, notes)
+    return SpawnLayout(hardware, rank_environments, children, notes)

@@ -22,7 +22,7 @@ from hardware.launcher.common.steps import Stopped
 from hardware.launcher.simulated.ranks.engine import RankEngine
 from hardware.launcher.simulated.ranks.store import RankStore
 from hardware.launcher.simulated.spawns.child import Child, send_any_tensor
-from hardware.launcher.simulated.spawns.server import STOP, Ending, Request, Server
+from hardware.launcher.simulated.spawns.server import STOP, Ending, SpawnRequest, SpawnServer
 from hardware.launcher.simulated.spawns.spawn import Context, Handle, Spawn
 from hardware.launcher.simulated.timing.notes import note
 from harness.environment.patching import patch
@@ -66,7 +66,7 @@ class Parent:
     def __init__(
         self,
         engine: RankEngine,
-        server: Server,
+        server: SpawnServer,
         options: Options,
         environments: Sequence[Mapping[str, str]],
         is_alone: bool,
@@ -237,7 +237,7 @@ class Parent:
         for stream in (sys.stdout, sys.stderr):
             stream.flush()
         times_s = self._spawned_s, self._began_s + now_s
-        request = Request(self._count, spawn.children, node, num_nodes, os.getpid(), *times_s)
+        request = SpawnRequest(self._count, spawn.children, node, num_nodes, os.getpid(), *times_s)
         self._server.submit(request, spawn.connection, spawn.other)
         if num_nodes == 1:
             return 0

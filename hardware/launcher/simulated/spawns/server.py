@@ -30,7 +30,7 @@ _PATIENCE_S = 5.0  # host seconds in which an interrupted spawn must leave its r
 
 
 @dataclass(frozen=True)
-class Request:
+class SpawnRequest:
     """The ranks that one parent has started together.
 
     Args:
@@ -86,10 +86,10 @@ class Outcome(NamedTuple):
     is_parent: bool = False
 
 
-Simulate = Callable[[Sequence[Request], Callable[[list[int]], None]], Outcome]
+Simulate = Callable[[Sequence[SpawnRequest], Callable[[list[int]], None]], Outcome]
 
 
-class Server:
+class SpawnServer:
     """Takes the requests of parents. A parent gets the process ids of the ranks, and then an `Ending`.
 
     Args:
@@ -103,7 +103,7 @@ class Server:
         self._asks, self._listens = socket.socketpair()  # the parents' end, and the server's
         self._records = memory_file("spawns")  # each spawn's launcher appends its pickled attempt
 
-    def submit(self, request: Request, own: Connection, other: Connection) -> None:
+    def submit(self, request: SpawnRequest, own: Connection, other: Connection) -> None:
         """Begin a spawn. A parent calls this with both ends of a connection, and the spawn's launcher gets `other`."""
         with closing(other):
             if not any(child.is_forked for child in request.children):
@@ -137,11 +137,11 @@ class Server:
         self._asks.close()
         for number in (signal.SIGINT, signal.SIGTERM):  # the first launcher decides when the run ends
             signal.signal(number, lambda *_: None)
-        waiting = defaultdict[int, list[tuple[Request, Connection, list[int]]]](list)
+        waiting = defaultdict[int, list[tuple[SpawnRequest, Connection, list[int]]]](list)
         with suppress(EOFError, OSError):
             while files := socket.recv_fds(self._listens, 1, 3)[1]:  # the three descriptors that `submit` sends
                 connection = Connection(files[0])
-                request: Request = connection.recv()
+                request: SpawnRequest = connection.recv()
                 waiting[request.number].append((request, connection, files[1:]))
                 if len(waiting[request.number]) == request.num_nodes:
                     self._fork_launcher(sorted(waiting.pop(request.number), key=lambda part: part[0].node))
@@ -154,7 +154,7 @@ class Server:
         for pid in _poll_children():
             kill(pid)
 
-    def _fork_launcher(self, parts: Sequence[tuple[Request, Connection, list[int]]]) -> None:
+    def _fork_launcher(self, parts: Sequence[tuple[SpawnRequest, Connection, list[int]]]) -> None:
         requests, connections, outputs = zip(*parts, strict=True)
         if not fork():
             for number, file in enumerate(outputs[0], 1):  # the first parent's stdout and stderr
@@ -165,7 +165,7 @@ class Server:
             for file in files:
                 os.close(file)
 
-    def _launch(self, requests: Sequence[Request], connections: Sequence[Connection]) -> NoReturn:
+    def _launch(self, requests: Sequence[SpawnRequest], connections: Sequence[Connection]) -> NoReturn:
         """Simulate a spawn in this new process, whose standard streams are those of the first parent."""
 
         def answer(message: object) -> None:
@@ -190,7 +190,9 @@ class Server:
         finally:
             os._exit(0)
 
-    def _simulate_spawn(self, requests: Sequence[Request], answer: Callable[[object], None]) -> tuple[Attempt, Ending]:
+    def _simulate_spawn(
+        self, requests: Sequence[SpawnRequest], answer: Callable[[object], None]
+    ) -> tuple[Attempt, Ending]:
         num_ranks = sum(len(request.children) for request in requests)
         try:
             outcome = self._simulate(requests, answer)

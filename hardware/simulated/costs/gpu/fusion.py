@@ -38,14 +38,14 @@ _NEVER = ("empty", "new_empty", "rand", "equal")  # beginnings of names; `equal`
 Place = tuple[int, int, int]  # storage, offset and bytes of a tensor
 
 
-class Source(NamedTuple):
+class KernelInput(NamedTuple):
     """A tensor in memory that a kernel reads."""
 
     storage: torch.UntypedStorage  # a strong reference, which keeps the storage alive
     nbytes: int
 
 
-class Result:
+class FusedStorage:
     """A storage that fused operators have computed, and that is not in memory.
 
     Attributes:
@@ -61,8 +61,8 @@ class Result:
         key = self.key = storage._cdata
         self.storage = weakref.ref(storage, lambda _: gone(key))
         self.nbytes = storage.nbytes()
-        self.operands: list[Result] = []
-        self.sources: dict[Place, Source] = {}
+        self.operands: list[FusedStorage] = []
+        self.sources: dict[Place, KernelInput] = {}
 
 
 @cache
@@ -91,9 +91,9 @@ class Fusion:
         self._stored = stored
         self.postpones = False
         self._postponed = set[int]()  # keys of `_unwritten`
-        self._unwritten: dict[int, Result] = {}  # by storage, while that is alive
-        self._open: list[Result] = []  # results of the open kernel, in order
-        self._updates: list[Result] = []  # the same for its writes in place to tensors in memory
+        self._unwritten: dict[int, FusedStorage] = {}  # by storage, while that is alive
+        self._open: list[FusedStorage] = []  # results of the open kernel, in order
+        self._updates: list[FusedStorage] = []  # the same for its writes in place to tensors in memory
         self._updated: dict[Place, int] = {}  # the bytes of those tensors
 
     def add(self, operator: Any, inputs: tuple, options: Mapping[str, Any], output: Any) -> None:
@@ -131,11 +131,12 @@ class Fusion:
         open_results = set(self._open)
         results = [self._unwritten[key] for key in keys if self._unwritten[key] not in open_results] + self._open
         moved = dict(self._updated)  # the bytes that the kernel writes to each place
-        written = dict[Result, dict[Place, Source]]()  # each result that it writes, as the one source of later results
+        # Each result that it writes is the one source of later results.
+        written = dict[FusedStorage, dict[Place, KernelInput]]()
         self._open = []
         self._updates = []
         self._updated = {}
-        read: dict[Place, Source] = {}
+        read: dict[Place, KernelInput] = {}
         for result in (*results, *updates):
             # Trace the result back to tensors in memory. Then write it, or leave it to be recomputed from them.
             recomputed_from = dict(result.sources)
@@ -149,7 +150,7 @@ class Fusion:
             if storage is not None and (result.key in keys or not is_cheap):
                 place = result.key, 0, result.nbytes
                 read |= recomputed_from
-                written[result] = {place: Source(storage, result.nbytes)}
+                written[result] = {place: KernelInput(storage, result.nbytes)}
                 moved[place] = result.nbytes
                 self._forget_storage(result.key)
                 self._stored(storage)
@@ -165,7 +166,7 @@ class Fusion:
     def _add(
         self, read: Mapping[int, torch.Tensor], written: Iterable[torch.Tensor], arguments: Mapping[int, Any]
     ) -> None:
-        """Record a `Result` for each tensor that a call writes. `arguments` has the call's tensors by their ids."""
+        """Record a `FusedStorage` for each tensor that a call writes. `arguments` has the call's tensors by id."""
         operands = []
         sources = {}
         for tensor in read.values():
@@ -173,10 +174,10 @@ class Fusion:
             if (result := self._unwritten.get(storage._cdata)) is not None:
                 operands.append(result)
             else:
-                sources[_locate_tensor(tensor)] = Source(storage, distinct_bytes(tensor))
+                sources[_locate_tensor(tensor)] = KernelInput(storage, distinct_bytes(tensor))
         is_recorded = torch.is_grad_enabled() and any(tensor.requires_grad for tensor in read.values())
         for tensor in written:
-            result = Result(tensor.untyped_storage(), self._forget_storage, is_recorded)
+            result = FusedStorage(tensor.untyped_storage(), self._forget_storage, is_recorded)
             result.operands = operands
             result.sources = sources
             if id(tensor) in arguments and result.key not in self._unwritten:  # a write in place to a tensor in memory
@@ -197,7 +198,7 @@ def _locate_tensor(tensor: torch.Tensor) -> Place:
     return tensor.untyped_storage()._cdata, int(tensor.storage_offset()) * tensor.itemsize, distinct_bytes(tensor)
 
 
-def _count_source_bytes(sources: Mapping[Place, Source]) -> int:
+def _count_source_bytes(sources: Mapping[Place, KernelInput]) -> int:
     """Return the bytes of tensors, of which several may be views of the same elements."""
     by_storage: dict[int, int] = {}
     for (key, _, _), source in sources.items():

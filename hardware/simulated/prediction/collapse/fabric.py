@@ -11,7 +11,7 @@ from hardware.simulated.communication.channel import ROOTED, Channel, Collective
 from hardware.simulated.communication.exchange import Carry, Exchange, Part, Post, Route
 from hardware.simulated.communication.fabric import Fabric
 from hardware.simulated.communication.plan_cache import Targets
-from hardware.simulated.communication.values import Call
+from hardware.simulated.communication.values import RankCall
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.base import Network
 from hardware.simulated.network.protocol import Protocol
@@ -73,8 +73,8 @@ class CollapsedChannel(Channel):
         self,
         number: int,
         rank: int,
-        call: Call,
-        combine: Callable[[Sequence[Call]], None],
+        call: RankCall,
+        combine: Callable[[Sequence[RankCall]], None],
         kind: str,
         payload_bytes: float,
         root: int,
@@ -103,7 +103,7 @@ class CollapsedChannel(Channel):
         return super().post(sends, rank, peer, tag, tensor, route, joins, size_bytes)
 
     @override
-    def _combine(self, collective: Collective, combine: Callable[[Sequence[Call]], None]) -> None:
+    def _combine(self, collective: Collective, combine: Callable[[Sequence[RankCall]], None]) -> None:
         if any(call.inputs or call.outputs for call in collective.calls.values()):
             problem = f"{collective.description} needs values of ranks that are not simulated"
             _refuse(self._fabric.engine, f"{problem}: {HINT}, or let its tensors be fake")

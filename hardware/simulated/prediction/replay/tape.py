@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from hardware.simulated.communication.values import Call
+from hardware.simulated.communication.values import RankCall
 from hardware.simulated.devices.streams import Stream
 
 
@@ -20,7 +20,7 @@ class Collective:
     """
 
     group: int
-    call: Call
+    call: RankCall
     kind: str
     payload_bytes: float
     root: int

@@ -23,7 +23,7 @@ _CHOSEN = ("tracking", "runs_dir", "baseline", "replay", "resume", "hydra.run.di
 
 
 @dataclass(frozen=True)
-class Case:
+class GpuCase:
     """An algorithm with its settings.
 
     Args:
@@ -51,32 +51,34 @@ class Case:
     def workers(self, num_gpus: int) -> int:
         """Return the number of workers on this many GPUs: a power of two, without servers.
 
-        >>> [Case("data parallel", "ddp").workers(gpus) for gpus in (1, 3, 8)]
+        >>> [GpuCase("data parallel", "ddp").workers(gpus) for gpus in (1, 3, 8)]
         [1, 2, 4]
         """
         return 2 ** (min(num_gpus - self.servers, MOST_GPUS).bit_length() - 1)
 
 
 CASES = (
-    Case("data parallel", "ddp algorithm.accumulate=2"),
-    Case("convolutions, loaders", "all_reduce", "problem=cnn budget.steps=24 loader.num_workers=2", timed=""),
-    Case("compression", "all_reduce algorithm/compression=power_sgd"),
-    Case("sharded optimizer", f"zero1 {_ADAMW} {_SMALL_STEPS}"),
-    Case("sharded model", f"fsdp {_ADAMW} {_SMALL_STEPS}"),
-    Case("checkpoint and resume", f"fsdp {_ADAMW} {_SMALL_STEPS}", timed="", resumes=True),
-    Case("tensor parallel", "tensor_parallel", least_gpus=2),
-    Case("pipeline", "pipeline algorithm.micro_batches=4", _DEEP, least_gpus=2),
-    Case("3D parallel", "parallel_3d algorithm.micro_batches=2 algorithm.mesh.pipeline=2", _DEEP, least_gpus=4),
-    Case("local updates", f"diloco algorithm.period=4 {_SMALL_STEPS}"),
-    Case("gossip", "gossip", least_gpus=2),
-    Case("parameter server", "parameter_server", least_gpus=2, servers=1),
-    Case("federated", f"federated {_CLIENTS}", "problem=digits_mlp budget.epochs=1", timed="", least_gpus=2, servers=1),
-    Case("shared model", "hogwild", _LOCKED, timed=""),
+    GpuCase("data parallel", "ddp algorithm.accumulate=2"),
+    GpuCase("convolutions, loaders", "all_reduce", "problem=cnn budget.steps=24 loader.num_workers=2", timed=""),
+    GpuCase("compression", "all_reduce algorithm/compression=power_sgd"),
+    GpuCase("sharded optimizer", f"zero1 {_ADAMW} {_SMALL_STEPS}"),
+    GpuCase("sharded model", f"fsdp {_ADAMW} {_SMALL_STEPS}"),
+    GpuCase("checkpoint and resume", f"fsdp {_ADAMW} {_SMALL_STEPS}", timed="", resumes=True),
+    GpuCase("tensor parallel", "tensor_parallel", least_gpus=2),
+    GpuCase("pipeline", "pipeline algorithm.micro_batches=4", _DEEP, least_gpus=2),
+    GpuCase("3D parallel", "parallel_3d algorithm.micro_batches=2 algorithm.mesh.pipeline=2", _DEEP, least_gpus=4),
+    GpuCase("local updates", f"diloco algorithm.period=4 {_SMALL_STEPS}"),
+    GpuCase("gossip", "gossip", least_gpus=2),
+    GpuCase("parameter server", "parameter_server", least_gpus=2, servers=1),
+    GpuCase(
+        "federated", f"federated {_CLIENTS}", "problem=digits_mlp budget.epochs=1", timed="", least_gpus=2, servers=1
+    ),
+    GpuCase("shared model", "hogwild", _LOCKED, timed=""),
 )
 
 
 @dataclass(frozen=True)
-class Choice:
+class ChosenCases:
     """The cases and the overrides that a user's settings choose.
 
     Args:
@@ -85,13 +87,13 @@ class Choice:
         timed: further settings of the runs that are timed.
     """
 
-    cases: Sequence[Case]
+    cases: Sequence[GpuCase]
     num_workers: int | None
     hardware: Sequence[str]
     timed: Sequence[str]
 
     @classmethod
-    def of(cls, settings: Sequence[str]) -> Choice:
+    def of(cls, settings: Sequence[str]) -> ChosenCases:
         """Return the cases and overrides that these settings choose. The settings include hardware=gpus.
 
         Raises:

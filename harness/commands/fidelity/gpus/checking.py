@@ -13,9 +13,9 @@ from pathlib import Path
 from safetensors.torch import load_file
 
 from hardware.real.cores.cuda import SHARING_VARIABLE
-from harness.commands.fidelity.gpus.cases import Case, Choice
-from harness.commands.fidelity.gpus.isolated import Ended, run_command
-from harness.commands.fidelity.gpus.machine import Machine
+from harness.commands.fidelity.gpus.cases import ChosenCases, GpuCase
+from harness.commands.fidelity.gpus.isolated import EndedProcess, run_command
+from harness.commands.fidelity.gpus.machine import GpuMachine
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.core.contract.interleaving import FILE as DECISIONS
 from harness.errors import describe_error
@@ -32,7 +32,7 @@ class _Failed(Exception):
 
 
 @dataclass
-class Result:
+class CaseCheck:
     """The result of one case.
 
     Args:
@@ -46,7 +46,7 @@ class Result:
         failures: one sentence for each run that has failed, with its process.
     """
 
-    case: Case
+    case: GpuCase
     num_gpus: int = 0
     num_ranks: int = 0
     skipped: str = ""
@@ -55,7 +55,7 @@ class Result:
     difference: float | None = None
     rates: dict[str, float] = field(default_factory=dict)
     shares: dict[str, dict[str, float]] = field(default_factory=dict)
-    failures: list[tuple[str, Ended | None]] = field(default_factory=list)
+    failures: list[tuple[str, EndedProcess | None]] = field(default_factory=list)
 
     @property
     def shares_gpus(self) -> bool:
@@ -76,8 +76,8 @@ class Check:
         limit_s: the time after which a run counts as hanging.
     """
 
-    def __init__(self, case: Case, choice: Choice, machine: Machine, folder: Path, limit_s: float) -> None:
-        self.result = Result(case)
+    def __init__(self, case: GpuCase, choice: ChosenCases, machine: GpuMachine, folder: Path, limit_s: float) -> None:
+        self.result = CaseCheck(case)
         self._case = case
         self._choice = choice
         self._machine = machine

@@ -7,10 +7,10 @@ from importlib import import_module
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from harness.commands.fidelity.gpus.cases import Choice
-from harness.commands.fidelity.gpus.checking import Check, Result
+from harness.commands.fidelity.gpus.cases import ChosenCases
+from harness.commands.fidelity.gpus.checking import CaseCheck, Check
 from harness.commands.fidelity.gpus.isolated import isolated
-from harness.commands.fidelity.gpus.machine import Machine
+from harness.commands.fidelity.gpus.machine import GpuMachine
 from harness.commands.fidelity.gpus.report import report, verdict
 from harness.environment.whole_files import explain_unwritable, replace_text
 from harness.errors import UserError
@@ -27,13 +27,13 @@ def check_gpus(settings: Sequence[str], limit_s: float) -> int:
     Raises:
         UserError: for a mistake in the settings, or if there is no GPU.
     """
-    choice = Choice.of(settings)
+    choice = ChosenCases.of(settings)
     build(composed(["hardware=gpus", *choice.hardware]).hardware, "hardware")
     machine = _query_machine(limit_s)
     console = Terminal()
     import_module("harness.commands.run.start")  # imported once, before the runs are forked
     folder = Path("runs", "fidelity", f"{datetime.now():%Y-%m-%d_%H-%M-%S}-gpus")
-    results = list[Result]()
+    results = list[CaseCheck]()
     folder.mkdir(parents=True)
     console.say(f"{len(choice.cases)} cases on {len(machine.devices)} x {machine.devices[0].name}")
     for doubt in machine.doubts():
@@ -52,20 +52,20 @@ def check_gpus(settings: Sequence[str], limit_s: float) -> int:
     return int(any(result.is_wrong for result in results))
 
 
-def _write_report(folder: Path, machine: Machine, results: Sequence[Result]) -> Path:
+def _write_report(folder: Path, machine: GpuMachine, results: Sequence[CaseCheck]) -> Path:
     with explain_unwritable(folder / "report.md"):
         replace_text(folder / "report.md", report(machine, results))
     return folder / "report.md"
 
 
-def _query_machine(limit_s: float) -> Machine:
+def _query_machine(limit_s: float) -> GpuMachine:
     """Query the GPUs in another process, so that this process does not initialise CUDA."""
     with TemporaryDirectory(prefix="twinclock-") as folder:
         answer = Path(folder, "machine")
 
         def write_answer() -> None:
             try:
-                outcome: Machine | UserError = Machine.here()
+                outcome: GpuMachine | UserError = GpuMachine.here()
             except UserError as error:
                 outcome = error
             answer.write_bytes(pickle.dumps(outcome))
@@ -73,7 +73,7 @@ def _query_machine(limit_s: float) -> Machine:
         ended = isolated(write_answer, Path(folder, "log"), limit_s)
         if ended.status != 0:
             raise UserError(f"torch cannot list the GPUs ({ended.reason}): see whether nvidia-smi can")
-        outcome: Machine | UserError = pickle.loads(answer.read_bytes())
+        outcome: GpuMachine | UserError = pickle.loads(answer.read_bytes())
     if isinstance(outcome, UserError):
         raise outcome
     return outcome

@@ -22,7 +22,7 @@ STACKS = signal.SIGURG  # asks the process for the stacks of its threads; a run 
 
 
 @dataclass(frozen=True)
-class Ended:
+class EndedProcess:
     """A process that has ended.
 
     Args:
@@ -48,7 +48,7 @@ class Ended:
 
 def isolated(
     function: Callable[[], object], log: Path, limit_s: float, meanwhile: Callable[[], object] = tuple
-) -> Ended:
+) -> EndedProcess:
     """Call a function in a new process, and kill the process and its workers after `limit_s` seconds.
 
     Args:
@@ -70,12 +70,12 @@ def isolated(
     finally:
         process.kill()
         process.join(10.0)  # a process that hangs in the GPU's driver may never end
-    return Ended(status, log.read_text("utf-8", "replace"))
+    return EndedProcess(status, log.read_text("utf-8", "replace"))
 
 
 def run_command(
     arguments: Sequence[str], variables: Mapping[str, str], log: Path, limit_s: float, meanwhile: Callable[[], object]
-) -> Ended:
+) -> EndedProcess:
     """Run `twinclock run` with these arguments and further environment variables in a new process; see `isolated`."""
 
     def run() -> None:

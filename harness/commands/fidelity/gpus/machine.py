@@ -30,7 +30,7 @@ PCIE_BYTES_PER_S = 2.4e10  # PCIe 4 x16, as in conf/hardware/sim_pcie_a100.yaml
 
 
 @dataclass(frozen=True)
-class Machine:
+class GpuMachine:
     """The description of this machine in a report.
 
     Args:
@@ -45,7 +45,7 @@ class Machine:
     is_exclusive: bool = False
 
     @classmethod
-    def here(cls) -> Machine:
+    def here(cls) -> GpuMachine:
         """Describe this machine. This initialises CUDA, so processes that are forked afterwards cannot use CUDA.
 
         Raises:

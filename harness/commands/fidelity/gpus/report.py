@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
-from harness.commands.fidelity.gpus.checking import TOLERANCE, Result
-from harness.commands.fidelity.gpus.machine import Machine
+from harness.commands.fidelity.gpus.checking import TOLERANCE, CaseCheck
+from harness.commands.fidelity.gpus.machine import GpuMachine
 from harness.records.accuracy import signed
 from harness.terminal.summary import time_fractions, written
 from twinclock_imports import ROOT
@@ -21,7 +21,7 @@ _SECRET = re.compile(r"KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTH", re.IGNORECASE)  #
 _ADDRESS = re.compile(r"(?<![\w.])(?!127\.)\d{1,3}(\.\d{1,3}){3}(?!\w|\.\d)|\b[0-9a-f]{1,4}(:[0-9a-f]{0,4}){3,7}\b")
 
 
-def verdict(result: Result) -> str:
+def verdict(result: CaseCheck) -> str:
     """Return the outcome of a case in one line."""
     if result.skipped:
         return f"not run: {result.skipped}"
@@ -36,7 +36,7 @@ def verdict(result: Result) -> str:
     return "; ".join(phrases)
 
 
-def _describe_values(result: Result, difference: float) -> Iterator[str]:
+def _describe_values(result: CaseCheck, difference: float) -> Iterator[str]:
     yield f"values agree ({difference:.0e})" if difference <= TOLERANCE else f"values DIFFER ({difference:.0e})"
     if result.shares_gpus and result.num_gpus == 1:
         yield f"compared with {result.num_ranks} ranks on one GPU"
@@ -44,7 +44,7 @@ def _describe_values(result: Result, difference: float) -> Iterator[str]:
         yield f"compared with {result.num_ranks} ranks on {result.num_gpus} GPUs"
 
 
-def report(machine: Machine, results: Sequence[Result]) -> str:
+def report(machine: GpuMachine, results: Sequence[CaseCheck]) -> str:
     """Return the report of the cases so far."""
     gpus = [f"{gpu.name}, {gpu.memory_bytes / 2**30:.0f} GiB, capability {gpu.capability}" for gpu in machine.devices]
     lines = ["# twinclock fidelity hardware=gpus", "", "| case | algorithm | GPUs | result |", "|---|---|---|---|"]
@@ -64,7 +64,7 @@ def report(machine: Machine, results: Sequence[Result]) -> str:
     return anonymous("\n".join([*lines, ""]))
 
 
-def _format_details(result: Result) -> Iterator[str]:
+def _format_details(result: CaseCheck) -> Iterator[str]:
     yield from ("", f"## {result.case.family}", *_format_code_block("\n".join(result.commands)))
     if result.losses is not None:
         yield f"- train/loss: {result.losses[0]!r} on GPUs, {result.losses[1]!r} on the CPU"

@@ -2,11 +2,11 @@
 
 A worker's `Share` is the rows that it may visit. Its *order* is the sequence in which it visits them, epoch after
 epoch, and a *position* is an index into that order. To *deal* is to divide the positions into batches, each a `Span`.
-A `Dealing` is one way to do that. In `Rounds`, every worker computes its batch by itself. In `Claims`, it takes its
-next batch, a `Claim`, from its `Pool`: the workers that count their samples with the same counter.
+A `Dealing` is one way to do that. In `RoundDealing`, every worker computes its batch by itself. In `Claims`, it takes
+its next batch, a `Claim`, from its `WorkerPool`: the workers that count their samples with the same counter.
 
-Each worker has one `IndexSampler`, which owns its `Dealing`, its `Cursor` and its view of the `Pool`. The `Cursor` says
-how far this worker has come. The counter, which says how far the pool has come, lies behind the `Place`.
+Each worker has one `IndexSampler`, which owns its `Dealing`, its `DealingCursor` and its view of the `WorkerPool`. The
+cursor says how far this worker has come. The counter, which says how far the pool has come, lies behind the `Place`.
 `ClaimsByEpoch` keeps the current epoch and the rest of a claim beyond its end. A checkpoint saves all of these numbers.
 
 sampler.py        `worker.sampler`: yields batches, and reports the progress through the budget

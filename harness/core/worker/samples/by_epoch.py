@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 
 from harness.core.contract.place import Place
-from harness.core.worker.samples.dealing import Cursor, IsDue
-from harness.core.worker.samples.pool import Claim, Pool
+from harness.core.worker.samples.dealing import DealingCursor, IsDue
+from harness.core.worker.samples.pool import Claim, WorkerPool
 from harness.core.worker.samples.presence import Presence
 from harness.core.worker.samples.shares import Shares
 from harness.sampling.policies import Share
@@ -18,7 +18,9 @@ class ClaimsByEpoch:
         rest: the samples that this worker has claimed but not yielded yet. The cursor and the pool have counted them.
     """
 
-    def __init__(self, place: Place, shares: Shares, pool: Pool, cursor: Cursor, presence: Presence) -> None:
+    def __init__(
+        self, place: Place, shares: Shares, pool: WorkerPool, cursor: DealingCursor, presence: Presence
+    ) -> None:
         self._place = place
         self._shares = shares
         self._pool = pool

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from typing import override
 
 from harness.core.contract.place import Place
-from harness.core.worker.samples.dealing import Cursor, Dealing, IsDue, Span
+from harness.core.worker.samples.dealing import Dealing, DealingCursor, IsDue, Span
 from harness.core.worker.samples.lockstep import Lockstep
-from harness.core.worker.samples.pool import Claim, Pool
+from harness.core.worker.samples.pool import Claim, WorkerPool
 from harness.core.worker.samples.presence import Presence
 from harness.core.worker.samples.shares import Shares
 from harness.core.worker.samples.size_weights import estimate_batch_fraction
@@ -17,7 +17,13 @@ class Claims(Dealing):
     """Deals each batch to the worker that asks first. The cursor has the samples of all batches yielded so far."""
 
     def __init__(
-        self, place: Place, shares: Shares, epoch_samples: int, pool: Pool, cursor: Cursor, presence: Presence
+        self,
+        place: Place,
+        shares: Shares,
+        epoch_samples: int,
+        pool: WorkerPool,
+        cursor: DealingCursor,
+        presence: Presence,
     ) -> None:
         self._place = place
         self._shares = shares
@@ -74,7 +80,7 @@ class ClaimsInLockstep(Dealing):
     """
 
     def __init__(
-        self, rank: int, lockstep: Lockstep, claims: Claims, shares: Shares, cursor: Cursor, presence: Presence
+        self, rank: int, lockstep: Lockstep, claims: Claims, shares: Shares, cursor: DealingCursor, presence: Presence
     ) -> None:
         self._is_first = rank == lockstep.ranks[0]
         self._lockstep = lockstep

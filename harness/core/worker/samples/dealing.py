@@ -23,12 +23,12 @@ class Span(NamedTuple):
 
 
 @dataclass
-class Cursor:
+class DealingCursor:
     """How far a worker has come in its samples. It is the only state of its own that a `Dealing` changes.
 
     Args:
-        samples: where the next call of `deal` continues. `Rounds` counts the samples of all workers, and leaves 0 here
-            unless a checkpoint has stopped it. `Claims` counts the samples that this worker has claimed.
+        samples: where the next call of `deal` continues. `RoundDealing` counts the samples of all workers, and leaves 0
+            here unless a checkpoint has stopped it. `Claims` counts the samples that this worker has claimed.
         last_round_end: the samples of all workers after the last finished round. An extended run continues there.
     """
 

@@ -13,12 +13,12 @@ from harness.core.program.program import Program
 from harness.core.worker.samples.by_epoch import ClaimsByEpoch
 from harness.core.worker.samples.chunks import ChunkSize
 from harness.core.worker.samples.claims import Claims
-from harness.core.worker.samples.dealing import Cursor, Dealing, IsDue, Span
+from harness.core.worker.samples.dealing import Dealing, DealingCursor, IsDue, Span
 from harness.core.worker.samples.lockstep import Lockstep
 from harness.core.worker.samples.orders import Orders, build_orders
-from harness.core.worker.samples.pool import Claim, Pool
+from harness.core.worker.samples.pool import Claim, WorkerPool
 from harness.core.worker.samples.presence import Presence
-from harness.core.worker.samples.rounds import Rounds
+from harness.core.worker.samples.rounds import RoundDealing
 from harness.core.worker.samples.shares import Shares
 from harness.errors import UserError
 from harness.kernels.base import Kernel
@@ -62,7 +62,8 @@ class EpochSpan(NamedTuple):
 class IndexSampler:
     """Yields the sample indices of one worker's batches, as the program's data policy assigns them.
 
-    Synchronous algorithms get their batches in `Rounds`, and asynchronous ones by `Claims` from a shared `Pool`.
+    Synchronous algorithms get their batches in `RoundDealing`, and asynchronous ones by `Claims` from a shared
+    `WorkerPool`.
 
     Args:
         presence: makes the worker wait while it is absent; by default it never is.
@@ -86,12 +87,12 @@ class IndexSampler:
         self.shares = shares = Shares(place, program)
         self.seed_by = program.loader.seed_by
         self._orders = build_orders(place, program, shares)
-        self._pool = Pool(place, program, shares)
-        self._cursor = Cursor()
+        self._pool = WorkerPool(place, program, shares)
+        self._cursor = DealingCursor()
         self._by_epoch = ClaimsByEpoch(place, shares, self._pool, self._cursor, presence)
         self._dealing: Dealing
         if program.algorithm.synchronous:
-            self._dealing = Rounds(shares, program.budget_samples, self._cursor, presence)
+            self._dealing = RoundDealing(shares, program.budget_samples, self._cursor, presence)
         else:
             self._dealing = Claims(place, shares, program.problem.num_samples, self._pool, self._cursor, presence)
 
@@ -104,7 +105,7 @@ class IndexSampler:
         """Return the positions of the worker and its pool in the sample order, at the end of an interval of `State`."""
         rest = self._by_epoch.rest
         return {
-            "cut": self._cursor.samples or self._cursor.last_round_end,  # where dealing resumes; see `Cursor`
+            "cut": self._cursor.samples or self._cursor.last_round_end,  # where dealing resumes; see `DealingCursor`
             "claim_left": None if rest is None else tuple(rest),  # the part of a claim beyond the end of an epoch
             "epoch": self._by_epoch.epoch,
             "dealt": self._pool.count_dealt(),  # the samples that the pool has handed out

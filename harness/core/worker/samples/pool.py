@@ -29,7 +29,7 @@ def counter(pool: int) -> str:
     return f"dealt by {pool}" if pool else "dealt"
 
 
-class Pool:
+class WorkerPool:
     """The workers that claim batches from the same counter as this one.
 
     The counter lies in the `Place` and only grows, so no two claims overlap. It may pass the pool's budget, since a

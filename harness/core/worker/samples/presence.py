@@ -18,7 +18,7 @@ from harness.core.program.attendance import Attendance
 from harness.core.program.program import Program
 from harness.core.worker.observing.observer import Observer
 from harness.core.worker.samples.lockstep import Lockstep
-from harness.core.worker.samples.pool import Pool
+from harness.core.worker.samples.pool import WorkerPool
 from harness.core.worker.saving.state import State
 from harness.errors import UserError
 
@@ -50,7 +50,7 @@ class Presence:
     def _wait_for_step(self) -> None:
         """Wait until this worker is present or the run ends, in a loop that no checkpoint can interrupt."""
 
-    def _wait_for_claim(self, pool: Pool, end: int, saves: bool) -> bool:
+    def _wait_for_claim(self, pool: WorkerPool, end: int, saves: bool) -> bool:
         """Wait until this worker's replica is present, or no batch is left. Return False if the interval ends first.
 
         Args:
@@ -114,7 +114,7 @@ class PresenceByTimetable(Presence):
         self._wait(self._place.rank, [self._place.rank], lambda: True, saves=False)
 
     @override
-    def _wait_for_claim(self, pool: Pool, end: int, saves: bool) -> bool:
+    def _wait_for_claim(self, pool: WorkerPool, end: int, saves: bool) -> bool:
         has_work = partial(pool.has_samples_before, end)
         if self._skips_points and self._announced_points != self._observer.count_points():
             self._announced_points = self._observer.count_points()

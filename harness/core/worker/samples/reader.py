@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 
 import torch
 
-from harness.core.contract.loading import Loaders, Request
+from harness.core.contract.loading import Loaders, RowRequest
 from harness.core.contract.place import Place
 from harness.core.program.program import Program
 from harness.core.worker.samples.index_sampler import IndexSampler
@@ -37,7 +37,7 @@ REMEMBERED = 256  # how many batches an algorithm may take before it reads the f
 AHEAD = "data/prefetched"  # the metric for the fraction of prefetched reads
 
 
-class Part(NamedTuple):
+class SliceRead(NamedTuple):
     """One read of a slice of a batch.
 
     Args:
@@ -57,7 +57,7 @@ class _Batch:
     samples: torch.Tensor  # the indices, on the worker's device
     on_host: torch.Tensor | None  # the same indices on the host; None if `samples` are there
     position: int | None
-    read: list[Part] = field(default_factory=list)  # the slices that have been read, with offsets in the batch
+    read: list[SliceRead] = field(default_factory=list)  # the slices that have been read, with offsets in the batch
 
 
 class _Prefetcher:
@@ -72,12 +72,12 @@ class _Prefetcher:
         self,
         loaders: Loaders,
         find_indices: Callable[[int, int], torch.Tensor],
-        find_stream: Callable[[Part], RandomStream | None],
+        find_stream: Callable[[SliceRead], RandomStream | None],
     ) -> None:
         self._loaders = loaders
         self._find_indices = find_indices
         self._find_stream = find_stream
-        self._requested: dict[Part, Request] = {}
+        self._requested: dict[SliceRead, RowRequest] = {}
         self._counts: Counter[bool] = Counter()  # the number of reads, keyed by whether they were prefetched
 
     def request(self, batches: list[tuple[int, int]], last: _Batch) -> None:
@@ -91,7 +91,9 @@ class _Prefetcher:
                 indices = self._find_indices(part.first, part.size)
                 self._requested[part] = self._loaders.request(indices, self._find_stream(part))
 
-    def take_rows(self, part: Part, indices: torch.Tensor, stream: RandomStream | None) -> tuple[torch.Tensor, ...]:
+    def take_rows(
+        self, part: SliceRead, indices: torch.Tensor, stream: RandomStream | None
+    ) -> tuple[torch.Tensor, ...]:
         """Wait for the rows of a read, and request them first if they were not prefetched."""
         self._counts[part in self._requested] += 1
         request = self._requested.pop(part, None) or self._loaders.request(indices, stream)
@@ -104,7 +106,7 @@ class _Prefetcher:
         return self._counts[True] / max(1, self._counts.total())
 
 
-class Reader:
+class WorkerReader:
     """Reads the rows of one worker's batches. All that it remembers is its recent batches, and the reads of each.
 
     Attributes:
@@ -155,7 +157,7 @@ class Reader:
         batch, first = location
         size = samples.numel()
         repetition = sum(earlier.first == first and earlier.size == size for earlier in batch.read)
-        part = Part(first, size, repetition)
+        part = SliceRead(first, size, repetition)
         if batch.position is not None:
             batch.read.append(part)
             part = part._replace(first=batch.position + first)  # from here on, the offset is in the worker's order
@@ -202,7 +204,7 @@ class Reader:
     def _find_host_indices(self, position: int, size: int) -> torch.Tensor:
         return self._indices.order(self._problem.num_samples).on_host.rows(position, position + size)
 
-    def _stream(self, part: Part) -> RandomStream | None:
+    def _stream(self, part: SliceRead) -> RandomStream | None:
         """Return the random stream that augments one read. If workers share an order, data servers use the same one."""
         if not self._may_augment or self._indices.seed_by == "rank":
             return None

@@ -8,20 +8,20 @@ from collections.abc import Iterator
 from typing import override
 
 from harness.core.worker.samples.chunks import ChunkSize
-from harness.core.worker.samples.dealing import Cursor, Dealing, IsDue, Span
+from harness.core.worker.samples.dealing import Dealing, DealingCursor, IsDue, Span
 from harness.core.worker.samples.lockstep import Lockstep
 from harness.core.worker.samples.presence import Presence
 from harness.core.worker.samples.shares import Shares
 from harness.sampling.policies import Share
 
 
-class Rounds(Dealing):
+class RoundDealing(Dealing):
     """Deals equal batches, and rounds the budget up to a multiple of the number of workers.
 
     All workers compute the same rounds without a message, so their cursors are equal between two intervals.
     """
 
-    def __init__(self, shares: Shares, budget_samples: int, cursor: Cursor, presence: Presence) -> None:
+    def __init__(self, shares: Shares, budget_samples: int, cursor: DealingCursor, presence: Presence) -> None:
         self._shares = shares
         self._num_workers = shares.num_workers
         self._budget = budget_samples

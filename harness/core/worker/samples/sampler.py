@@ -11,7 +11,7 @@ from harness.core.worker.observing.model_watch import ModelWatch
 from harness.core.worker.samples.chunks import ChunkSize
 from harness.core.worker.samples.index_sampler import IndexSampler
 from harness.core.worker.samples.lockstep import Lockstep
-from harness.core.worker.samples.reader import Reader
+from harness.core.worker.samples.reader import WorkerReader
 from harness.core.worker.samples.size_weights import weigh_gradients
 from harness.core.worker.samples.stream_share import open_share, report_sketches
 from harness.core.worker.saving.names import ORDER, STREAM_SHARE
@@ -28,7 +28,7 @@ class Sampler:
 
     Args:
         indices: chooses the samples; by default for a worker that is always present.
-        reader: reads their rows; by default a `Reader`.
+        reader: reads their rows; by default a `WorkerReader`.
 
     Attributes:
         budget: the number of samples that all workers process together.
@@ -46,14 +46,14 @@ class Sampler:
         state: State,
         watch: ModelWatch,
         indices: IndexSampler | None = None,
-        reader: Reader | None = None,
+        reader: WorkerReader | None = None,
     ) -> None:
         self._place = place
         self._program = program
         self._state = state
         self._watch = watch
         self._indices = indices or IndexSampler(place, program)
-        self._reader = reader or Reader(place, program, self._indices)
+        self._reader = reader or WorkerReader(place, program, self._indices)
         num_workers = program.workers(place.num_workers)
         synchronous = program.algorithm.synchronous
         self.budget = program.budget_samples

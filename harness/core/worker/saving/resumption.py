@@ -12,7 +12,7 @@ from typing import Any
 
 import torch
 
-from harness.core.checkpoints.chunks import Reader
+from harness.core.checkpoints.chunks import ChunkReader
 from harness.core.checkpoints.folder import Checkpoint, CheckpointFolder
 from harness.core.checkpoints.named import MODEL, NamedState
 from harness.core.checkpoints.rates import rescale_
@@ -129,9 +129,9 @@ class Resumption:
         return self._read(0 if self.is_moved else self._place.rank)
 
     @cached_property
-    def _reader(self) -> Reader:
+    def _reader(self) -> ChunkReader:
         with self._file_time.uncharged():
-            return Reader(self._folder.of(self._start.number))
+            return ChunkReader(self._folder.of(self._start.number))
 
     def _read(self, rank: int) -> dict[str, Any]:
         with self._file_time.uncharged():

@@ -7,7 +7,7 @@ import torch
 from torch import Tensor
 
 from harness.errors import UserError
-from harness.inspection.losses.reductions import Labelled, Reductions
+from harness.inspection.losses.reductions import LabelledCall, Reductions
 from harness.inspection.losses.terms import LossTerms
 from harness.inspection.losses.whole_set import whole_loss
 from harness.problems.named.metrics import Measurement
@@ -54,7 +54,7 @@ def measure(
     return {"loss": loss} | accuracy | measurement.values()
 
 
-def _extract_classification(outputs: Any, targets: Any, losses: list[Labelled]) -> tuple[Tensor, Tensor] | None:
+def _extract_classification(outputs: Any, targets: Any, losses: list[LabelledCall]) -> tuple[Tensor, Tensor] | None:
     """Return the scores, shape (labels, classes), and the labels that are not ignored; None if there are no classes.
 
     `losses` has the arguments of each cross entropy or NLL loss that was called. The scores of tokens or pixels are
@@ -77,7 +77,7 @@ def _extract_classification(outputs: Any, targets: Any, losses: list[Labelled]) 
     return (scores[counted], labels[counted]) if scores.shape[1] > 1 else None
 
 
-def _has_all_labels(loss: Labelled, targets: Tensor) -> bool:
+def _has_all_labels(loss: LabelledCall, targets: Tensor) -> bool:
     """Return whether a loss got exactly the targets that are not ignored, perhaps without the first position."""
     if loss.scores is None or loss.scores.dim() < 2 or targets.dim() < 2:
         return False

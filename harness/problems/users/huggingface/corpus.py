@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from harness.data_files.datasets import find
 from harness.data_files.stamps import joined, stamp
 from harness.data_files.text import pieces
-from harness.data_files.tokens import Part, Shard, Tokens, cached_shard, open_shard
+from harness.data_files.tokens import Part, Tokens, TokenShard, cached_shard, open_shard
 from harness.errors import UserError, require
 from harness.problems.users.huggingface.bad_lines import naming_bad_lines
 from harness.problems.users.huggingface.libraries import library, loading
@@ -57,7 +57,7 @@ def load_corpus(problem: CausalLM) -> Corpus:
     Raises:
         UserError: if the data cannot be read, or a set is shorter than one sample.
     """
-    reader = Reader(problem)
+    reader = CorpusReader(problem)
     most = _count_needed_tokens(problem)
     train = reader.files(problem.path, "problem.path", most) if problem.path else reader.dataset(problem.split, most)
     if problem.test_path:
@@ -108,7 +108,7 @@ def between_words(parts: Iterable[str]) -> Iterator[str]:
     yield rest
 
 
-class Reader:
+class CorpusReader:
     """Turns files and datasets into tokens, and collects their *stamps*: texts that change when the tokens do."""
 
     def __init__(self, problem: CausalLM) -> None:
@@ -147,7 +147,7 @@ class Reader:
         parts = (partial(self._tokenize_and_join, texts) for texts in self._read_texts(rows))
         return Tokens([self._load_cached_shard(source, parts, most)])
 
-    def _open_file(self, path: Path, most: int | None) -> Shard:
+    def _open_file(self, path: Path, most: int | None) -> TokenShard:
         """Return the tokens of one file. A text is tokenized into the cache, and a file of tokens is read as it is."""
         if path.suffix not in (".bin", ".npy"):
             parts = (partial(self._encode_one, part) for part in between_words(pieces(path)))
@@ -183,7 +183,7 @@ class Reader:
     def _tokenize_and_join(self, texts: list[str]) -> list[int]:
         return list(chain.from_iterable(self._tokenize_documents(texts)))
 
-    def _load_cached_shard(self, source: list[str], parts: Iterable[Part], most: int | None) -> Shard:
+    def _load_cached_shard(self, source: list[str], parts: Iterable[Part], most: int | None) -> TokenShard:
         self.stamps.append(key := joined([*source, self.tokenizer_stamp, *map(str, self._beginning)]))
         return cached_shard(key if most is None else f"{key}-{most}", parts, most)
 

@@ -21,7 +21,7 @@ from harness.problems.evaluation.tested_samples import FOR_SUMMARY
 from harness.problems.streams.libraries import is_of_datasets, split_by_rank
 from harness.problems.streams.stream import Stream
 from harness.problems.users.huggingface.bad_lines import naming_bad_lines
-from harness.problems.users.huggingface.corpus import Corpus, Reader, Windows, load_split
+from harness.problems.users.huggingface.corpus import Corpus, CorpusReader, Windows, load_split
 from harness.problems.users.huggingface.libraries import loading
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ def training_stream(problem: CausalLM) -> Stream:
 
 def streamed_corpus(problem: CausalLM, train: Stream) -> Corpus:
     """Return the first samples of the training stream and of the test set, which are evaluated."""
-    reader = Reader(problem)
+    reader = CorpusReader(problem)
     context = problem.context
     if problem.test_path:
         tokens = reader.files(problem.test_path, "problem.test_path")
@@ -90,7 +90,7 @@ class _Packed:
         self._split = split
         self._start = start
         self._stop = stop
-        self._reader = Reader(problem)
+        self._reader = CorpusReader(problem)
         self._name = os.path.expanduser(str(problem.dataset))
         fix = "check it, problem.dataset_config, problem.dataset_revision and its splits, which a stream cannot slice"
         with naming_bad_lines(self._name, problem.text_column), loading("problem.dataset", problem.dataset, fix):

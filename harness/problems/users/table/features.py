@@ -25,7 +25,7 @@ from harness.data_files.columns import Columns
 from harness.data_files.user_names import name_user
 from harness.environment.limits import free_bytes
 from harness.errors import UserError
-from harness.problems.users.table.reading import Reading, has_quantities, read
+from harness.problems.users.table.reading import TableRows, has_quantities, read
 
 if TYPE_CHECKING:
     from harness.problems.users.table.problem import Table
@@ -209,7 +209,7 @@ def _is_quantity(labels: np.ndarray) -> bool:
 
 
 def _check_test_labels(
-    problem: Table, reading: Reading, train: np.ndarray, test: np.ndarray, has_classes: bool
+    problem: Table, reading: TableRows, train: np.ndarray, test: np.ndarray, has_classes: bool
 ) -> list[str]:
     """Refuse a test file with classes that the training file lacks; only warn if they are few and rare."""
     table, test_table = reading.files

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 _NUMERALS = frozenset("0123456789.,+-eE%")  # most columns have no other characters, and so no unit
 
 
-class Reading(NamedTuple):
+class TableRows(NamedTuple):
     """The rows of the training file, followed by the rows of the test file.
 
     Args:
@@ -36,7 +36,7 @@ class Reading(NamedTuple):
     choices: list[str]
 
 
-def read(problem: Table, files: Sequence[Path]) -> Reading:
+def read(problem: Table, files: Sequence[Path]) -> TableRows:
     """Read the training file, and the test file if there is one.
 
     Raises:
@@ -70,7 +70,7 @@ def read(problem: Table, files: Sequence[Path]) -> Reading:
         examples = listed(list(dict.fromkeys(table.cells[label][:1000].tolist()))[:3])
         choices.append(f"column {label}")
         notices.append(f"problem.label={problem.label} is the column {label}, with values such as {examples:.60}")
-    return Reading(columns, columns.pop(label), [table, *tests], categorical, notices, choices)
+    return TableRows(columns, columns.pop(label), [table, *tests], categorical, notices, choices)
 
 
 def has_quantities(cells: np.ndarray) -> bool:

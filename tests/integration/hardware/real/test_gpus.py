@@ -28,7 +28,7 @@ from hardware.real.timing.meter import ASIDE, BLOCKED, NEVER, Meter
 from hardware.real.timing.stopwatch import SettledStopwatch, StreamStopwatch
 from hardware.real.workers.fork_server import start_fork_server
 from harness.environment import install_torch
-from harness.environment.install_torch import Driver, Gpu
+from harness.environment.install_torch import FoundGpu, NvidiaDriver
 from harness.errors import UserError
 from harness.records.metrics import summarise
 
@@ -83,19 +83,19 @@ def test_a_machine_without_a_gpu_is_refused_before_data_is_loaded(machine, monke
         setup("algorithm=fsdp", "problem=digits_mlp", "hardware=gpus", "tracking=none")
 
 
-H100, V100 = Gpu("H100", 90), Gpu("V100", 70)
+H100, V100 = FoundGpu("H100", 90), FoundGpu("V100", 70)
 
 
 @pytest.mark.parametrize(
     ("built_for", "driver", "visible", "sentence"),
     [
         ("13.0", None, None, r"there is no NVIDIA driver"),
-        (None, Driver((13, 0), (H100,)), None, r"built without CUDA.*TORCH=cu132"),
-        ("13.0", Driver((12, 4), (H100,)), None, r"CUDA 13.0.*driver for CUDA 12.4.*TORCH=cu126.*whl/cu126"),
-        ("13.0", Driver((11, 4), (V100,)), None, r"CUDA 13.0.*update the driver to 525"),
-        ("12.6", Driver((12, 4)), "9", r"no GPU with CUDA_VISIBLE_DEVICES='9'"),
-        ("12.6", Driver((13, 0)), None, r"the driver shows no GPU: "),
-        ("13.0", Driver((13, 0), (H100,)), None, r"cannot initialize CUDA"),
+        (None, NvidiaDriver((13, 0), (H100,)), None, r"built without CUDA.*TORCH=cu132"),
+        ("13.0", NvidiaDriver((12, 4), (H100,)), None, r"CUDA 13.0.*driver for CUDA 12.4.*TORCH=cu126.*whl/cu126"),
+        ("13.0", NvidiaDriver((11, 4), (V100,)), None, r"CUDA 13.0.*update the driver to 525"),
+        ("12.6", NvidiaDriver((12, 4)), "9", r"no GPU with CUDA_VISIBLE_DEVICES='9'"),
+        ("12.6", NvidiaDriver((13, 0)), None, r"the driver shows no GPU: "),
+        ("13.0", NvidiaDriver((13, 0), (H100,)), None, r"cannot initialize CUDA"),
     ],
 )
 def test_the_refusal_says_why_torch_sees_no_device(machine, monkeypatch, built_for, driver, visible, sentence):
@@ -115,7 +115,7 @@ def test_a_build_without_kernels_for_a_device_in_use_is_refused(monkeypatch):
     monkeypatch.setattr(cuda, "devices", lambda: seen)
     monkeypatch.setattr(torch.version, "cuda", "13.0")
     monkeypatch.setattr(torch.cuda, "get_arch_list", lambda: ["sm_75", "sm_86", "sm_90a", "compute_120"])
-    monkeypatch.setattr(install_torch, "find_driver", lambda: Driver((13, 0)))
+    monkeypatch.setattr(install_torch, "find_driver", lambda: NvidiaDriver((13, 0)))
     monkeypatch.setattr("platform.machine", lambda: "x86_64")
     gpus(3).check_there()
     with pytest.raises(UserError, match=r"no kernels for GPU \(compute capability 7.0\).*TORCH=cu126"):

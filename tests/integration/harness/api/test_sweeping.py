@@ -12,7 +12,7 @@ from torch.utils.data import TensorDataset
 import twinclock
 from harness.api import sweeping
 from harness.commands.sweeps import journal
-from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.journal import EndedJob
 
 SMALL = ("hardware=sim_ethernet", "hardware/compute=fixed", "hardware.num_workers=2", "baseline=none", "budget.steps=2")
 
@@ -31,7 +31,7 @@ def end_jobs(tmp_path, monkeypatch):
                 summary = json.loads((folder / "summary.json").read_text())
                 (folder / "summary.json").write_text(json.dumps(summary | {"run/status": status}))
             ended = "failed" if status == "diverged" else status
-            journal.add(tmp_path, Ended(number, f"seed={number}", folder.name, ended, 0.0, f"reason {number}"))
+            journal.add(tmp_path, EndedJob(number, f"seed={number}", folder.name, ended, 0.0, f"reason {number}"))
 
     monkeypatch.setattr(sweeping, "in_own_process", lambda *_: {"folder": str(tmp_path)})
     return end

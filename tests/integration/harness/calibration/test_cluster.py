@@ -38,7 +38,7 @@ def write_lab(folder: Path, name: str = "lab") -> list[Path]:
 def test_the_constants_of_a_simulated_link_are_found():
     machine = twins.changed(link.make_two_hosts(), LINK | {"seconds_per_sample": 2e-5})
     times_s = loops.seconds(machine, link._list_cases(2**16, messages.draw_batches), loops.STATELESS)
-    constants, error = link.fit_link(link.Timings([times_s], 2**16))
+    constants, error = link.fit_link(link.LinkTimings([times_s], 2**16))
     # A fit is linear between two points of a model that is linear in pieces.
     assert {constant.name: constant.value for constant in constants} == pytest.approx(LINK, rel=0.02)
     assert error == pytest.approx(0, abs=0.01)
@@ -49,7 +49,7 @@ def test_small_messages_that_pass_in_a_burst_do_not_raise_the_bandwidth():
     machine = twins.changed(link.make_two_hosts(), LINK | {"seconds_per_sample": 2e-5})
     times_s = loops.seconds(machine, link._list_cases(2**16, messages.draw_batches), loops.STATELESS)
     times_s = {case: time_s / 4 if case.startswith("small") else time_s for case, time_s in times_s.items()}
-    constants, _ = link.fit_link(link.Timings([times_s], 2**16))
+    constants, _ = link.fit_link(link.LinkTimings([times_s], 2**16))
     (bandwidth,) = [constant.value for constant in constants if constant.name == messages.BANDWIDTH]
     assert bandwidth == pytest.approx(LINK[messages.BANDWIDTH], rel=0.02)
 
@@ -111,16 +111,16 @@ def test_operators_are_timed_on_no_more_workers_than_there_are_cores(monkeypatch
         raise InterruptedError
 
     monkeypatch.setattr(rounds, "_time_operators", stop_after_operators)
-    monkeypatch.setattr(rounds.Rounds, "_run_measurement", lambda rounds, what, measure: measure())
+    monkeypatch.setattr(rounds.MeasuredRounds, "_run_measurement", lambda rounds, what, measure: measure())
     with pytest.raises(InterruptedError):
-        rounds.Rounds(twins.real(1).topology, 1, chosen=cluster.HOST_PARTS).measure()
+        rounds.MeasuredRounds(twins.real(1).topology, 1, chosen=cluster.HOST_PARTS).measure()
     assert workers == [1]
 
 
 @pytest.mark.parametrize(("spread", "error", "warns"), [(0.01, -0.05, False), (0.3, -0.05, True), (0.01, -0.25, True)])
 def test_an_unsteady_or_badly_fitted_link_gets_a_warning(capsys, spread, error, warns):
     constants = {key: Constant(key, value, "known", spread) for key, value in LINK.items()}
-    _print_results(cluster.Cluster(constants, error, []), Path("study"), "lab")
+    _print_results(cluster.ClusterResults(constants, error, []), Path("study"), "lab")
     printed = capsys.readouterr().out
     assert "(20.0 Mb/s)" in printed and "80 us" in printed
     assert ("unreliable" in printed) == warns

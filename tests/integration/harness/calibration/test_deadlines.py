@@ -19,7 +19,7 @@ from quick_calibration import needs_two_cores
 from hardware.real.cores.topology import read_topology
 from harness.calibration import deadlines, probes, steps, twins, waking
 from harness.calibration.deadlines import Deadlines, Overdue
-from harness.calibration.rounds import Rounds
+from harness.calibration.rounds import MeasuredRounds
 from harness.commands.calibrate import main
 from harness.core.program.program import Program
 from harness.environment.processes import has_ended
@@ -110,7 +110,9 @@ def test_earlier_rounds_are_kept_if_a_measurement_does_not_end():
             raise Overdue(f"{name} had not ended")
         return {}
 
-    first, second = (Rounds(read_topology(), deadlines=SimpleNamespace(call=call, say=said.append)) for _ in range(2))
+    first, second = (
+        MeasuredRounds(read_topology(), deadlines=SimpleNamespace(call=call, say=said.append)) for _ in range(2)
+    )
     first.measure()
     stalled.add("measuring mutexes")
     for _ in range(2):

@@ -8,7 +8,7 @@ from safetensors.torch import load
 from torch import nn
 
 from algorithms.parts.replica.buffers import SentBuffers
-from harness.core.checkpoints.chunks import Reader
+from harness.core.checkpoints.chunks import ChunkReader
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.state.buffers import joined_buffers
 
@@ -75,7 +75,7 @@ def test_the_saved_model_has_the_statistics_of_all_data(overrides, tmp_path):
 def test_a_checkpoint_has_the_statistics_of_all_data(overrides, tmp_path):
     train(tmp_path, f"{overrides} checkpoint.keep=1")
     folder = CheckpointFolder(tmp_path)
-    reader = Reader(folder.of(folder.latest().number))
+    reader = ChunkReader(folder.of(folder.latest().number))
     assert_pooled({name: reader.value(("model", name)) for name in ("0.running_mean", "0.running_var")})
 
 

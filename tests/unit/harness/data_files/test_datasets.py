@@ -17,7 +17,7 @@ from patience import PATIENCE_S
 
 from harness.data_files.datasets import find, find_folder
 from harness.data_files.libsvm import read
-from harness.data_files.published import SOURCES, Source
+from harness.data_files.published import SOURCES, PublishedFile
 from harness.errors import UserError
 from harness.settings.build import build
 
@@ -133,7 +133,7 @@ def test_a_well_known_dataset_is_not_downloaded_unasked(name, file):
 def test_a_well_known_dataset_is_downloaded_once(server, places, monkeypatch):
     folder, address = server
     (folder / "rcv1_train.binary.bz2").write_bytes(bz2.compress(TEXT))
-    monkeypatch.setitem(SOURCES, "rcv1_train.binary.bz2", Source(f"{address}/rcv1_train.binary.bz2"))
+    monkeypatch.setitem(SOURCES, "rcv1_train.binary.bz2", PublishedFile(f"{address}/rcv1_train.binary.bz2"))
     fetched = find("rcv1_train.binary", download=True)
     assert fetched == places / "cache/twinclock/rcv1_train.binary.bz2"
     (folder / "rcv1_train.binary.bz2").unlink()
@@ -193,7 +193,7 @@ def publish(server, monkeypatch, prefix, files):
             served = source.address.rpartition("/")[2]
             (folder / served).write_bytes(files[served])
             monkeypatch.setitem(
-                SOURCES, name, Source(f"{address}/{served}", md5(files[served]).hexdigest(), source.is_archive)
+                SOURCES, name, PublishedFile(f"{address}/{served}", md5(files[served]).hexdigest(), source.is_archive)
             )
 
 

@@ -3,14 +3,14 @@
 import pytest
 
 from harness.records import accuracy, stored_calibration
-from harness.records.accuracy import Case
+from harness.records.accuracy import TwinCase
 
 
 @pytest.fixture
 def measured(tmp_path, monkeypatch):
     monkeypatch.setenv(stored_calibration.VARIABLE, str(tmp_path / "here.yaml"))
     cases = [("ddp", "digits_mlp", 2, 0.1), ("ddp", "cnn", 2, -0.2), ("ddp", "cnn", 8, 0.3)]
-    accuracy.keep([Case(*case) for case in cases])
+    accuracy.keep([TwinCase(*case) for case in cases])
 
 
 @pytest.mark.parametrize(

@@ -9,10 +9,10 @@ from trained_runs import curve, write_baseline, write_trained
 import twinclock
 from harness.commands.sweeps.objective import read_objective
 from harness.commands.tune import lines
-from harness.commands.tune.answer import Contest
+from harness.commands.tune.answer import TunedRows
 from harness.commands.tune.cases import baselines_of, rows_of
 from harness.commands.tune.ending import list_tuning_doubts, print_ending
-from harness.commands.tune.study import Winner
+from harness.commands.tune.study import BestRow
 from harness.crossing import DECIDING_GROWTH
 from harness.records.record import Record
 from harness.runner.baselines.trials import try_setup
@@ -43,7 +43,7 @@ def make_winner(folder, row, curves, *settings, first_seed=0, workers=2):
     for seed, rows in enumerate(curves, first_seed):
         record = write_trained(folder / f"{seed}", "sgd", rows, seed=seed, workers=workers)
         runs[seed] = Result(1.0, 1.0, record=str(record), spent_epochs=1.0)
-    return Winner(row, None, (*settings, (RATE, 0.1)), runs)
+    return BestRow(row, None, (*settings, (RATE, 0.1)), runs)
 
 
 @pytest.mark.parametrize(
@@ -106,7 +106,7 @@ def test_the_baseline_can_win_a_comparison(tmp_path, needs, fastest):
 def test_the_answer_of_a_tuning_has_a_winning_baseline_a_wide_interval_and_the_cause_of_an_efficiency(tmp_path, row):
     (sequential,) = baselines_of([row])
     baseline = make_winner(tmp_path / "baseline", sequential, [curve(4, epoch_s=0.25)] * 2, (BATCH, 64))
-    contest = Contest([baseline, make_winner(tmp_path / "row", row, [curve(1), curve(4)])])
+    contest = TunedRows([baseline, make_winner(tmp_path / "row", row, [curve(1), curve(4)])])
     said = dict(lines.sentences(contest, []))
     assert said["baseline"].startswith("sequential, batch_size=64")
     assert said["efficiency"].startswith("2.00 for all_reduce") and "larger batch, 64" in said["efficiency"]
@@ -123,7 +123,7 @@ def test_the_answer_of_a_tuning_has_a_winning_baseline_a_wide_interval_and_the_c
 def test_a_tuning_and_a_comparison_of_its_runs_have_the_same_outcome(tmp_path, row, epochs_s, outcome):
     (sequential,) = baselines_of([row])
     baseline = make_winner(tmp_path / "baseline", sequential, [curve(2)] * 3)
-    contest = Contest([baseline, make_winner(tmp_path / "row", row, [curve(2, epoch_s) for epoch_s in epochs_s])])
+    contest = TunedRows([baseline, make_winner(tmp_path / "row", row, [curve(2, epoch_s) for epoch_s in epochs_s])])
     entry = contest.entry(contest.rows[0])
     assert (entry["outcome"], entry["loses_to_baseline"]) == (outcome, outcome == "lost")
     contest.amend_records()
@@ -136,14 +136,14 @@ def test_a_tuning_ends_with_the_command_of_the_row_that_it_recommends(tmp_path, 
     winners = [make_winner(tmp_path / "baseline", sequential, [curve(2)] * 3)]
     winners.append(make_winner(tmp_path / "few", row, [curve(2, epoch_s=0.5)] * 3))
     winners.append(make_winner(tmp_path / "more", more, [curve(2, epoch_s=0.499)] * 3, workers=8))
-    print_ending(Terminal(), [Contest(winners)], None)
+    print_ending(Terminal(), [TunedRows(winners)], None)
     assert "num_workers=2" in capsys.readouterr().out.partition("to repeat")[2]
 
 
 def test_a_winners_command_keeps_the_launcher_of_its_trials(tmp_path, row):
     (sequential,) = baselines_of([row])
     winners = [make_winner(tmp_path / name, case, [curve(2)]) for name, case in (("sgd", sequential), ("row", row))]
-    contest = Contest(winners, ["hydra/launcher=submitit_slurm"])
+    contest = TunedRows(winners, ["hydra/launcher=submitit_slurm"])
     words = contest.entry(contest.rows[0])["command"].split()
     assert "-m" in words and words[-1] == "hydra/launcher=submitit_slurm"
 
@@ -151,7 +151,7 @@ def test_a_winners_command_keeps_the_launcher_of_its_trials(tmp_path, row):
 def test_no_slower_row_beats_a_tuned_baseline_that_missed_the_target_with_one_seed(tmp_path, row):
     (sequential,) = baselines_of([row])
     baseline = make_winner(tmp_path / "baseline", sequential, [curve(2), curve(2), curve(20)])
-    contest = Contest([baseline, make_winner(tmp_path / "row", row, [curve(2, epoch_s=3.0)] * 3)])
+    contest = TunedRows([baseline, make_winner(tmp_path / "row", row, [curve(2, epoch_s=3.0)] * 3)])
     assert not contest.baseline.is_whole and contest.entry(contest.rows[0])["outcome"] == "undecided"
 
 
@@ -160,13 +160,13 @@ def test_a_tunings_speedup_has_the_spread_of_the_baseline_with_any_seeds(tmp_pat
     (sequential,) = baselines_of([row])
     baseline = make_winner(tmp_path / "baseline", sequential, [curve(2), curve(2.5), curve(5)])
     winner = make_winner(tmp_path / "row", row, [curve(2, epoch_s=0.25)] * 3, first_seed=first_seed)
-    contest = Contest([baseline, winner])
+    contest = TunedRows([baseline, winner])
     entry = contest.entry(contest.rows[0])
     assert entry["speedup"] == pytest.approx((2 * 2.5 * 5) ** (1 / 3) / 0.5) and entry["outcome"] == "won"
     assert entry["speedup_high"] > 2 * entry["speedup"]  # the row's own times are all equal
 
     close = make_winner(tmp_path / "close", row, [curve(2, epoch_s=1.0)] * 3, first_seed=first_seed)
-    contest = Contest([baseline, close])
+    contest = TunedRows([baseline, close])
     assert contest.entry(contest.rows[0])["outcome"] == "undecided"
 
 
@@ -182,6 +182,6 @@ def test_a_tunings_speedup_has_the_spread_of_the_baseline_with_any_seeds(tmp_pat
 def test_every_row_has_an_outcome_if_seeds_miss_the_target(tmp_path, row, baseline_needs, row_needs, outcome, loses):
     (sequential,) = baselines_of([row])
     baseline = make_winner(tmp_path / "baseline", sequential, map(curve, baseline_needs))
-    contest = Contest([baseline, make_winner(tmp_path / "row", row, map(curve, row_needs))])
+    contest = TunedRows([baseline, make_winner(tmp_path / "row", row, map(curve, row_needs))])
     entry = contest.entry(contest.rows[0])
     assert (entry["outcome"], entry["loses_to_baseline"]) == (outcome, loses)

@@ -30,7 +30,7 @@ BACKWARD = torch.ops.twinclock.flex_attention_backward.default
 
 
 @dataclass(frozen=True, eq=False)
-class Call:
+class FlexCall:
     """The arguments of one call that are no tensors.
 
     Args:
@@ -45,7 +45,7 @@ class Call:
     captured: Sequence[Tensor]
 
 
-_calls = weakref.WeakValueDictionary[int, Call]()  # by id, which the operators take as their argument `call`
+_calls = weakref.WeakValueDictionary[int, FlexCall]()  # by id, which the operators take as their argument `call`
 
 
 def install() -> None:
@@ -64,7 +64,7 @@ def flex_attention(
     if torch.is_autocast_enabled(device_type := query.device.type):
         query, key, value = (tensor.to(torch.get_autocast_dtype(device_type)) for tensor in (query, key, value))
     captured = _call_in_thread(_find_captured, score_mod, query.device) if torch.is_grad_enabled() else []
-    call = Call(score_mod, mask_mod=block_mask[-1], block_size=block_mask[-3:-1], scale=scale, captured=captured)
+    call = FlexCall(score_mod, mask_mod=block_mask[-1], block_size=block_mask[-3:-1], scale=scale, captured=captured)
     _calls[id(call)] = call
     blocks = [tensor for tensor in block_mask[2:6] if tensor is not None]  # `block_mask` is `BlockMask.as_tuple()`
     return _Function.apply(call, blocks, query, key, value, *captured)
@@ -81,7 +81,7 @@ def density(key: Tensor, blocks: Sequence[Tensor], call: int) -> float:
 class _Function(torch.autograd.Function):
     @staticmethod
     def forward(
-        ctx: Any, call: Call, blocks: Sequence[Tensor], query: Tensor, key: Tensor, value: Tensor, *captured: Tensor
+        ctx: Any, call: FlexCall, blocks: Sequence[Tensor], query: Tensor, key: Tensor, value: Tensor, *captured: Tensor
     ) -> tuple[Tensor, Tensor, Tensor]:
         output, sums, largest = FORWARD(query, key, value, captured, blocks, id(call))
         ctx.call = call
@@ -146,7 +146,7 @@ def _mark_listed_blocks(counts: Tensor, indices: Tensor, columns: int) -> Tensor
 
 
 def _compute_parts(
-    query: Tensor, key: Tensor, value: Tensor, captured: Sequence[Tensor], blocks: Sequence[Tensor], call: Call
+    query: Tensor, key: Tensor, value: Tensor, captured: Sequence[Tensor], blocks: Sequence[Tensor], call: FlexCall
 ) -> Iterator[tuple[tuple, tuple[Tensor, ...]]]:
     """Yield the index of each chunk of a sample's queries, with their output, log-sum-exp and largest score."""
     height, width = call.block_size

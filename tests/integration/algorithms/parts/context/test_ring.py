@@ -8,21 +8,21 @@ from predicting import executed
 from torch.nn.functional import scaled_dot_product_attention
 
 from algorithms.parts.context import ring as ring_module
-from algorithms.parts.context.attention import Call
+from algorithms.parts.context.attention import AttentionCall
 from algorithms.parts.context.chunks import Chunks
 from algorithms.parts.context.kernels import kernel_for
-from algorithms.parts.context.ring import Ring
+from algorithms.parts.context.ring import RingAttention
 
 
 @pytest.mark.parametrize("size", [3, 4])
 def test_every_ring_step_has_equal_work_and_keys_return_to_their_rank(size, monkeypatch):
     monkeypatch.setattr(ring_module, "permute", lambda tensor, targets, group: targets)
-    rings = [Ring(None, Chunks(size, rank, True)) for rank in range(size)]
+    rings = [RingAttention(None, Chunks(size, rank, True)) for rank in range(size)]
     own = [torch.tensor(ring.chunks.numbers()).view(1, 1, 2, 1) for ring in rings]  # a position is its chunk's number
     present, seen = own, []
     for step in range(size):
         for ring, query, key in zip(rings, own, present, strict=True):
-            calls = [call for _, _, call in ring.calls(step, Call(query, key, key, is_causal=True))]
+            calls = [call for _, _, call in ring.calls(step, AttentionCall(query, key, key, is_causal=True))]
             assert len(calls) == (2 if step else 3)
             seen += [(int(call.query), int(call.key), call.is_causal) for call in calls]
         targets = rings[0].pass_on(None)
@@ -33,7 +33,8 @@ def test_every_ring_step_has_equal_work_and_keys_return_to_their_rank(size, monk
 
 def test_ring_attention_uses_the_forward_dropout_mask_in_the_backward_pass():
     query, key, value = (torch.randn(2, heads, 6, 4, dtype=torch.float64, requires_grad=True) for heads in (4, 2, 2))
-    call, gradient = Call(query, key, value, None, 0.25, True, 0.5), torch.randn(2, 4, 6, 4, dtype=torch.float64)
+    call = AttentionCall(query, key, value, None, 0.25, True, 0.5)
+    gradient = torch.randn(2, 4, 6, 4, dtype=torch.float64)
     output, sums, kept = (kernel := kernel_for(call)).forward(call)
     identity = torch.eye(6, dtype=torch.float64).expand(2, 2, 6, 6)
     weights = scaled_dot_product_attention(query, key, identity, is_causal=True, enable_gqa=True)

@@ -20,7 +20,7 @@ from worlds import by_hand, close_store, directory, free_port, summary, together
 
 from hardware.real.world import follower, world_store
 from hardware.real.world.card import own_card
-from hardware.real.world.job import Job
+from hardware.real.world.job import WorldJob
 from hardware.real.world.world import find_world
 from hardware.real.world.world_store import store_of
 from harness.commands.run.joining import DRY_RUN_RESULTS, build_rank_program
@@ -42,7 +42,7 @@ class Crew:
 
 def job_of(*overrides, **changes):
     program = replace(make_program(setup(*overrides, *SIMULATED)), **changes)
-    return Job.of(Crew(), program, []), program
+    return WorldJob.of(Crew(), program, []), program
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from omegaconf import OmegaConf
 from harness.calibration import everything
 from harness.commands.fidelity import errors as fidelity
 from harness.commands.fidelity.__main__ import main
-from harness.commands.fidelity.errors import EPOCH, Result
-from harness.commands.fidelity.suites import SUITES, Case
+from harness.commands.fidelity.errors import EPOCH, CaseRuns
+from harness.commands.fidelity.suites import SUITES, SuiteCase
 from harness.compare.reading.runs import read_runs
 from harness.errors import UserError
 from harness.records import accuracy, stored_calibration
@@ -22,7 +22,7 @@ from harness.records import accuracy, stored_calibration
 def result(algorithm, real_s, stored):
     """Five real runs, one of them disturbed; a prediction that is off by a factor, and one that is right."""
     real = [{EPOCH: factor * real_s} for factor in (0.9, 0.95, 1, 1.05, 9)]
-    return Result(Case(algorithm), 2, real, {"stored": {EPOCH: stored * real_s}, "meanwhile": {EPOCH: real_s}})
+    return CaseRuns(SuiteCase(algorithm), 2, real, {"stored": {EPOCH: stored * real_s}, "meanwhile": {EPOCH: real_s}})
 
 
 RESULTS = [result("ddp", 1, 1.01), result("gossip", 2, 0.4), result("zero1", 3, 1.2), result("local_sgd", 10, 1.1)]

@@ -132,5 +132,5 @@ def test_calls_that_do_not_fit_into_the_queue_follow_the_others(monkeypatch: pyt
 
     monkeypatch.setattr(calls, "submit", submit_two)
     monkeypatch.setattr(calls, "_read_result", lambda job, _: job.result)
-    monkeypatch.setattr(states, "ask_states", lambda *_: {"7": states.State(False, "COMPLETED")})
+    monkeypatch.setattr(states, "ask_states", lambda *_: {"7": states.JobState(False, "COMPLETED")})
     assert [*calls.call_in_jobs({}, [letter.upper for letter in "abcde"])] == [*enumerate("ABCDE")]

@@ -15,7 +15,7 @@ from harness.commands.run.callbacks import Report
 from harness.commands.run.hydra_main import for_hydra
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.changed_files import explain_changed_files
-from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.journal import EndedJob
 from harness.commands.sweeps.saved import list_params
 from harness.commands.sweeps.sweep import sweep
 from harness.data_files.stamps import file_stamp, tree_stamp
@@ -46,7 +46,7 @@ class Pretender:
         for overrides in jobs:
             folder, number = (override.partition("=")[2].strip("'") for override in overrides[-2:])
             (self.directory / folder).mkdir(exist_ok=True)
-            journal.add(self.directory, Ended(int(number), "", folder, "finished", 0.0, ""))
+            journal.add(self.directory, EndedJob(int(number), "", folder, "finished", 0.0, ""))
             self.folders.append(folder.replace("-sim_ethernet", ""))
         return []
 

@@ -107,6 +107,6 @@ def test_a_wrong_value_is_refused(tmp_path):
 )
 def test_the_setting_is_named_if_it_would_have_saved_minutes(tmp_path, has_user_code, took_s, num_cores, is_named):
     for number in range(3):
-        journal.add(tmp_path, journal.Ended(number, "", ".", "finished", took_s, ""))
+        journal.add(tmp_path, journal.EndedJob(number, "", ".", "finished", took_s, ""))
     note = suggest_setting(tmp_path, dict.fromkeys(range(3), Training("key", has_user_code)), num_cores)
     assert ("3 minutes: with hydra.sweeper.train_once=true" in note) == is_named

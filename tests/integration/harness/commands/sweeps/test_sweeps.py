@@ -16,7 +16,7 @@ from harness.commands.run import hydra_main
 from harness.commands.run.resume import continued
 from harness.commands.sweeps import journal, resume
 from harness.commands.sweeps.fitting import fit_settings
-from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.journal import EndedJob
 from harness.commands.sweeps.log import redirect_output
 from harness.commands.sweeps.objective import read_objective
 from harness.commands.sweeps.plan import combinations
@@ -349,7 +349,7 @@ def test_output_during_a_job_goes_only_to_that_jobs_log(tmp_path, capfd):
 def test_jobs_with_a_damaged_journal_line_or_no_folder_count_as_unfinished(tmp_path):
     (tmp_path / "0-sgd").mkdir()
     for number in (0, 1):
-        journal.add(tmp_path, Ended(number, "", f"{number}-sgd", "finished", 1.0, ""))
+        journal.add(tmp_path, EndedJob(number, "", f"{number}-sgd", "finished", 1.0, ""))
     with (tmp_path / journal.FILE).open("a") as file:
         file.write('{"number": 0, "st')
     assert [*journal.read(tmp_path)] == [0]

@@ -6,7 +6,7 @@ import pytest
 from commands import command
 from composed import setup, unchecked
 
-from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.journal import EndedJob
 from harness.commands.sweeps.lines import list_notes, print_job
 from harness.compare.reading.run import Run
 from harness.runner.program.making import make_program
@@ -26,7 +26,7 @@ def test_a_run_takes_the_same_virtual_time_after_a_baseline_has_used_its_data(al
 def test_an_error_is_printed_for_the_first_job_that_has_it(tmp_path, capsys):
     endings = [("refused", "too few"), ("finished", "fast"), ("failed", "too few"), ("finished", "fast")]
     for number, (status, result) in enumerate([*endings, ("failed", "too many")]):
-        print_job(tmp_path, Ended(number, f"seed={number}", "", status, 0.0, result), width=6)
+        print_job(tmp_path, EndedJob(number, f"seed={number}", "", status, 0.0, result), width=6)
     results = [line.rpartition(" s  ")[2] for line in capsys.readouterr().out.splitlines()]
     assert results == ["too few", "fast", "see job 0", "fast", "too many"]
 
@@ -37,7 +37,7 @@ def test_notes_that_differ_only_in_numbers_are_one_line_that_names_their_jobs(tm
     replaced = [*filter(None, unchecked("algorithm=fedbuff", "algorithm/compression=top_k").suited.values())]
     assert replaced
     notices = ["the data are sorted", "resuming from epoch 2, checkpoint 1", *replaced]
-    jobs = [Ended(number, label, str(number), "finished", 0.0, "") for number, label in enumerate(labels)]
+    jobs = [EndedJob(number, label, str(number), "finished", 0.0, "") for number, label in enumerate(labels)]
     runs = [Run(tmp_path / str(number), {"notices": notices + more}, {}) for number, more in enumerate(further)]
     assert [*list_notes(tmp_path, jobs, runs)] == [
         "note for all finished jobs: the data are sorted",

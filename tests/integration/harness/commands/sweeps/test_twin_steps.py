@@ -42,7 +42,7 @@ def time_slices(timers):
     if size == 7 and not os.path.exists("interrupted"):
         open("interrupted", "w").close()
         signal.raise_signal(signal.SIGINT)
-    return [timing.Timing(1e-4, 1e-4 * timer.algorithm.batch_size) for timer in timers]
+    return [timing.StepTime(1e-4, 1e-4 * timer.algorithm.batch_size) for timer in timers]
 
 
 timing._time_slices = time_slices

@@ -12,14 +12,14 @@ from patience import PATIENCE_S
 
 from algorithms.parts.optimizers.built_in import Adam
 from algorithms.parts.optimizers.schedules import Constant
-from harness.commands.tune.answer import Contest
+from harness.commands.tune.answer import TunedRows
 from harness.commands.tune.arguments import tuned_as_typed
 from harness.commands.tune.cases import baselines_of, rows_of
 from harness.commands.tune.folder import begin
 from harness.commands.tune.recipe_rows import add_recipe_settings
 from harness.commands.tune.recipe_schedule import replace_schedule
 from harness.commands.tune.recipes import write_recipes
-from harness.commands.tune.study import Winner
+from harness.commands.tune.study import BestRow
 from harness.errors import UserError
 from harness.runner.advice.tune_command import format_recipe_command, summarize_tuning
 from harness.runner.baselines.setups import make_baseline
@@ -73,8 +73,8 @@ def plant_contest(study, *settings, steps=lambda batch: 20 * (1 + 320 / batch)):
         others = ((BATCH, batch),) if row.case.is_sequential else ()
         search = BestRate(RATES[batch], 1.0, Result(), {RATES[batch]: 1.0, round(1.41 * RATES[batch], 1): math.inf})
         tuned = Tuned(others, search, 1.0)
-        winners.append(Winner(row, tuned, tuned.settings, dict.fromkeys(range(3), Result())))
-    contest = Contest(winners)
+        winners.append(BestRow(row, tuned, tuned.settings, dict.fromkeys(range(3), Result())))
+    contest = TunedRows(winners)
     for row in [*contest.rows, contest.sequential]:
         epochs = steps(row.global_batch) * row.global_batch / row.winner.row.setup.problem.num_samples
         row.summaries.update({seed: {"stat/epochs_to_target": epochs, "target/time_s": 1.0} for seed in range(3)})

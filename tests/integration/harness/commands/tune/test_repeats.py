@@ -6,7 +6,7 @@ import pytest
 
 from harness.commands.tune.cases import baselines_of, rows_of
 from harness.commands.tune.executing import run_trial
-from harness.commands.tune.repeats import Repeats
+from harness.commands.tune.repeats import LongestTrials
 from harness.tuning.trials import BATCH, RATE, Result, Trial
 
 TUNING = ["algorithm=all_reduce", "problem=digits_mlp", "target.loss=2", "hardware=sim_ethernet", "tracking=none"]
@@ -18,7 +18,7 @@ def make_trials(*settings):
     (row,), _ = rows_of([*TUNING, "algorithm.batch_size=64", *settings], [], None)
     (baseline,) = baselines_of([row])
     of_row = Trial(row.cheap, ((RATE, 0.5),), 1, 2.0)
-    return Repeats([row]), of_row, Trial(baseline.cheap, ((BATCH, 64), (RATE, 0.5)), 1, 1.0)
+    return LongestTrials([row]), of_row, Trial(baseline.cheap, ((BATCH, 64), (RATE, 0.5)), 1, 1.0)
 
 
 def test_the_baseline_gets_the_epochs_that_its_own_trial_would_give():

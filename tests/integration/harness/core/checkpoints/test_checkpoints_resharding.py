@@ -25,7 +25,7 @@ from torch.distributed.checkpoint.state_dict import get_state_dict, set_state_di
 from torch.distributed.fsdp import fully_shard
 from torch.testing._internal.distributed.fake_pg import FakeStore
 
-from harness.core.checkpoints.chunks import Reader
+from harness.core.checkpoints.chunks import ChunkReader
 from harness.core.checkpoints.export import export
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
@@ -151,7 +151,7 @@ def test_plain_torch_loads_model_and_optimizer_from_a_checkpoint_and_trains_on(i
 def test_replicas_write_each_tensor_once_and_frozen_ones_only_the_first_time(tmp_path):
     problem, saving = problem_of(EVERYTHING), ("checkpoint.every_epochs=0.2", "checkpoint.keep=2")
     advanced(problem, tmp_path, 2, "3 3 all_reduce", *OPTIMIZERS["adamw"], *saving)
-    entries = Reader(latest(tmp_path)).entries
+    entries = ChunkReader(latest(tmp_path)).entries
     assert {len(each.chunks) for each in entries.values()} == {1}
     assert {each.chunks[0].file[0] for each in entries.values()} == {0, 1, 2}
     assert {path.stat().st_nlink for path in latest(tmp_path).glob("*_1.distcp")} == {2}

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from commands import command
 
-from harness.core.checkpoints.chunks import INDEX, Reader
+from harness.core.checkpoints.chunks import INDEX, ChunkReader
 from harness.core.checkpoints.export import export
 from harness.errors import UserError
 
@@ -45,7 +45,7 @@ def test_every_changed_byte_is_noticed(saved: tuple[Path, str]) -> None:
     for position in range(0, text.index('"checksum"'), 7):
         file.write_text(text[:position] + chr(ord(text[position]) ^ 1) + text[position + 1 :])
         with pytest.raises(UserError, match=SENTENCE):
-            Reader(file.parent)
+            ChunkReader(file.parent)
 
 
 @pytest.mark.parametrize("value", [None, "zeros", -1, 10**15, 0.5, [], {}])

@@ -110,16 +110,16 @@ def test_many_workers_spend_the_budget_exactly_under_any_placement(hardware, wor
 
 
 def test_simulated_workers_visit_the_rows_of_their_node_each_once_an_epoch(monkeypatch):
-    from harness.core.worker.kernels import Kernels
+    from harness.core.worker.kernels import KernelRunner
 
-    visited, run_kernel = {}, Kernels.run
+    visited, run_kernel = {}, KernelRunner.run
 
     def remember(kernels, kernel, model, samples, *others):
         labels = kernel.rows.values[kernel.indptr[samples.long()]]  # of float64: no two rows begin alike
         visited.setdefault(kernels._place.node, []).extend(labels.tolist())
         run_kernel(kernels, kernel, model, samples, *others)
 
-    monkeypatch.setattr(Kernels, "run", remember)
+    monkeypatch.setattr(KernelRunner, "run", remember)
     seen = []
     for order in ("index", "permuted"):
         visited.clear()

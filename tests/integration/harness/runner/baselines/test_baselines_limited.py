@@ -27,7 +27,7 @@ from harness.runner import run
 from harness.runner.baselines import origin, size, training
 from harness.runner.baselines.kept import FILE, KeptBaselines
 from harness.runner.baselines.setups import make_baseline
-from harness.runner.baselines.size import Pace, TooLong, why_no_room
+from harness.runner.baselines.size import PaceWatcher, TooLong, why_no_room
 from harness.runner.identity import describe_run
 from harness.terminal.progress import Progress
 from harness.terminal.summary import show
@@ -178,7 +178,7 @@ def test_a_large_model_has_short_baselines_unless_the_user_asks_for_full_ones(jo
 
 def test_a_baselines_measured_pace_excludes_the_start_and_evaluation_pauses(monkeypatch):
     def ends(samples, run_s=0.0):
-        pace, reports = Pace(samples, run_s), [(500.0, 0), *((600 + step, 1 + step) for step in range(6))]
+        pace, reports = PaceWatcher(samples, run_s), [(500.0, 0), *((600 + step, 1 + step) for step in range(6))]
         try:
             for now_s, done in [*reports, *((900 + step, 1 + step) for step in range(6, 20))]:
                 monkeypatch.setattr(size.time, "perf_counter", lambda now_s=now_s: now_s)

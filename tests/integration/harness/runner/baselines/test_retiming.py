@@ -61,7 +61,7 @@ def test_a_repetition_times_the_same_work_as_the_run(tmp_path, chosen):
 @pytest.fixture
 def machine(monkeypatch, _any_clock):
     """Treat every run as long. Return a machine whose repetitions give `timing`, with a log of them and of the runs."""
-    machine = SimpleNamespace(timing=repetition.Timing(3.0, 0.0), log=[])
+    machine = SimpleNamespace(timing=repetition.RelativeTime(3.0, 0.0), log=[])
     train_and_evaluate = running.train_and_evaluate
 
     def repeat(span, update):
@@ -75,7 +75,7 @@ def machine(monkeypatch, _any_clock):
         return train_and_evaluate(*arguments)
 
     monkeypatch.setattr(repetition, "SHORT_S", 0.0)
-    monkeypatch.setattr(repetition.Span, "repeat", repeat)
+    monkeypatch.setattr(repetition.FirstSamples, "repeat", repeat)
     monkeypatch.setattr(running, "train_and_evaluate", execute)
     return machine
 
@@ -97,7 +97,7 @@ def test_a_resumed_run_keeps_the_timings_that_it_had(machine, tmp_path):
     progress = Progress(Console(quiet=True))
     comparison.find_baselines(run, progress, None)
     comparison.find_baselines(run, progress, tmp_path)
-    machine.timing = repetition.Timing(7.0, 0.0)
+    machine.timing = repetition.RelativeTime(7.0, 0.0)
     resumed = comparison.find_baselines(run, progress, tmp_path).references
     assert resumed.baseline.factor == resumed.alone.factor == 3 and len(machine.log) == 2
 
@@ -133,7 +133,7 @@ def test_the_jobs_of_a_command_share_their_timings_and_an_extension_makes_its_ow
 @pytest.mark.usefixtures("_any_clock")
 def test_the_speedup_divides_the_median_times_also_in_a_comparison(tmp_path, monkeypatch):
     factors = iter([4.0, 9.0, 2.0, 3.0])  # two of the baseline, and then two of the run
-    monkeypatch.setattr(repetition.Span, "repeat", lambda *_: repetition.Timing(next(factors), 0.0))
+    monkeypatch.setattr(repetition.FirstSamples, "repeat", lambda *_: repetition.RelativeTime(next(factors), 0.0))
     summary = train(tmp_path, *SIMULATED, "algorithm=all_reduce").summary
     baseline = Record(tmp_path / "baselines" / summary["speedup/baseline_id"]).summary()
     baseline_s = summary["speedup/baseline_s"]
@@ -154,9 +154,9 @@ def test_the_speedup_divides_the_median_times_also_in_a_comparison(tmp_path, mon
 def test_a_kill_during_the_repetitions_leaves_a_finished_run(tmp_path, monkeypatch):
     def copy_files(*_):
         shutil.copytree(tmp_path / "day", tmp_path / "killed", dirs_exist_ok=True)
-        return repetition.Timing(2.0, 0.0)
+        return repetition.RelativeTime(2.0, 0.0)
 
-    monkeypatch.setattr(repetition.Span, "repeat", copy_files)
+    monkeypatch.setattr(repetition.FirstSamples, "repeat", copy_files)
     outcome = train(tmp_path, *SIMULATED, "algorithm=all_reduce")
     killed = Record(tmp_path / "killed" / "run")
     assert killed.rows() == outcome.rows and killed.summary()["run/status"] == "finished"
@@ -180,10 +180,10 @@ def test_a_kill_during_a_late_baseline_leaves_the_results_of_a_run_that_can_resu
 def test_a_run_keeps_its_results_if_a_repetition_is_cut_short(tmp_path, monkeypatch, error):
     def fail(span, update):
         if span.setup.num_workers == 1:
-            return repetition.Timing(1.0, 0.0)
+            return repetition.RelativeTime(1.0, 0.0)
         raise error
 
-    monkeypatch.setattr(repetition.Span, "repeat", fail)
+    monkeypatch.setattr(repetition.FirstSamples, "repeat", fail)
     outcome = train(tmp_path, *SIMULATED, "algorithm=all_reduce")
     assert outcome.status == "finished"
     assert outcome.was_told_to_stop == isinstance(error, KeyboardInterrupt)

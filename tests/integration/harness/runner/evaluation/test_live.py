@@ -17,7 +17,7 @@ from hardware.real.control.pauses import PauseFlag, Pauses, may_postpone_pauses
 from hardware.real.timing.host_clock import HostClock
 from harness.core.contract.monitor import Monitor
 from harness.core.contract.observation import Observation
-from harness.core.serialization.spool import MAPPED_BYTES, Packer, TensorFile, Unpacker, release_pages, spooled
+from harness.core.serialization.spool import MAPPED_BYTES, SnapshotPacker, TensorFile, Unpacker, release_pages, spooled
 from harness.records.record import Record
 from harness.runner.evaluation import live
 from harness.runner.evaluation.cancelling import Cancelled, Cancelling
@@ -156,7 +156,7 @@ def test_suspending_the_whole_run_counts_once_whether_a_worker_sleeps_or_is_bloc
 
 
 def test_large_tensors_are_passed_in_files_and_a_shards_indices_only_once(tmp_path):
-    values, packer, unpacker = torch.rand(MAPPED_BYTES // 4), Packer(), Unpacker()
+    values, packer, unpacker = torch.rand(MAPPED_BYTES // 4), SnapshotPacker(), Unpacker()
     sent = Observation(1.0, 2.0, 3, 4, values, 0, 0, torch.arange(len(values)), {0: {"mean": torch.ones(2)}})
     for files in (2, 1):
         packed, tensors = packer.pack(sent)

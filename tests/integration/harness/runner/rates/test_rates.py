@@ -305,7 +305,7 @@ def test_a_first_step_that_compiles_does_not_make_a_model_slow(build, monkeypatc
         return Result(initial=2.0, halfway=1.0)
 
     monkeypatch.setattr(trials, "try_setup", report_first_step)
-    monkeypatch.setattr(size.Pace, "__call__", lambda pace, samples: paced.append(samples))
+    monkeypatch.setattr(size.PaceWatcher, "__call__", lambda pace, samples: paced.append(samples))
     RunSearch(build(f"algorithm=all_reduce {CLUSTER} hardware.num_workers=2"), Progress(Terminal())).find_learning()
     assert set(paced) == {3 * 32}
 
@@ -325,7 +325,7 @@ def test_a_large_or_slow_model_gets_only_a_few_short_trials(build, monkeypatch, 
 
     monkeypatch.setattr(trials, "try_setup", count_trial)
     if kind == "slow":
-        monkeypatch.setattr(size.Pace, "__call__", give_up)
+        monkeypatch.setattr(size.PaceWatcher, "__call__", give_up)
     large = "weights.large_bytes=1" if kind == "large" else ""
     run = build(f"algorithm=all_reduce {CLUSTER} hardware.num_workers=2 algorithm/schedule=cosine {large}")
     search = RunSearch(run, Progress(Terminal()))

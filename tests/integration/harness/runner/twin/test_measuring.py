@@ -46,7 +46,7 @@ def cores(stored, monkeypatch):
     def time_step(timer):
         found.timed.append((timer.num_workers, timer.algorithm.batch_size))
         computing_s = found.sample_s * timer.algorithm.batch_size * (1.25 if timer.num_workers > 1 else 1)
-        return timing.Timing(found.loading_s, computing_s, found.lost_frac)
+        return timing.StepTime(found.loading_s, computing_s, found.lost_frac)
 
     monkeypatch.setattr(timing, "_time_slices", lambda timers: [*map(time_step, timers)])
     monkeypatch.setattr(timing, "ROUNDS", 1)
@@ -136,7 +136,7 @@ def test_a_disturbed_timing_and_a_failed_one_get_a_warning(cores, tmp_path, monk
 def plant_rounds(monkeypatch, *rounds_ms):
     """Let the rounds of a measurement take these times, and return the list of those that are still to come."""
     planted_ms = [*rounds_ms]
-    monkeypatch.setattr(timing, "_time_slices", lambda timers: [timing.Timing(0.0, planted_ms.pop(0) / 1e3)])
+    monkeypatch.setattr(timing, "_time_slices", lambda timers: [timing.StepTime(0.0, planted_ms.pop(0) / 1e3)])
     monkeypatch.setattr(timing, "ENOUGH_S", math.inf)
     return planted_ms
 

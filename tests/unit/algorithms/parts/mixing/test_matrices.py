@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from simulated_ranks import results
 
 from algorithms.parts.mixing.graphs import Complete, Exponential, OnePeerExponential, RandomRegular, Ring, Star, Torus
-from algorithms.parts.mixing.matrices import Exchange, spectral_gap
+from algorithms.parts.mixing.matrices import GossipStep, spectral_gap
 from harness.errors import UserError
 
 PLAIN = [Ring, Torus, Exponential, OnePeerExponential, Complete, Star]
@@ -112,7 +112,7 @@ def slows(mixing, workers, vector):
 def mixed(worker, mixing, start):
     vector = start[worker.rank].clone()
     (row,) = mixing.rows(worker.num_workers, worker.rank)
-    Exchange(vector, row).finish()
+    GossipStep(vector, row).finish()
     return vector
 
 

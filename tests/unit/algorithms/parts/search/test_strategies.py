@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from algorithms.parts.search.space import Range
-from algorithms.parts.search.strategies import Asha, Job, Rungs
+from algorithms.parts.search.strategies import Asha, Rungs, TrialStretch
 from harness.errors import UserError
 
 
@@ -25,16 +25,16 @@ def done(plan, losses, workers=1):
 
 
 def test_a_single_rung_divides_the_budget_equally():
-    assert done(Rungs(3, None, 10), [1, 2, 3]) == [Job(0, 0, 3), Job(1, 0, 3), Job(2, 0, 4)]
+    assert done(Rungs(3, None, 10), [1, 2, 3]) == [TrialStretch(0, 0, 3), TrialStretch(1, 0, 3), TrialStretch(2, 0, 4)]
 
 
 def test_successive_halving_matches_the_paper():
     """8 trials, eta 2: 3 rungs of a third of the budget each, for 8, 4 and 2 trials."""
     losses = [8, 1, 7, 2, 6, 3, 5, 4]
     jobs = done(Rungs(8, 2, 2400), losses)
-    assert jobs[:8] == [Job(trial, 0, 100) for trial in range(8)]
-    assert jobs[8:12] == [Job(trial, 100, 300) for trial in (1, 3, 5, 7)]
-    assert jobs[12:] == [Job(trial, 300, 700) for trial in (1, 3)]
+    assert jobs[:8] == [TrialStretch(trial, 0, 100) for trial in range(8)]
+    assert jobs[8:12] == [TrialStretch(trial, 100, 300) for trial in (1, 3, 5, 7)]
+    assert jobs[12:] == [TrialStretch(trial, 300, 700) for trial in (1, 3)]
 
 
 @pytest.mark.parametrize("workers", [2, 5, 20])
@@ -47,7 +47,7 @@ def test_rungs_do_not_depend_on_the_number_of_workers(workers):
 
 def test_trials_that_diverge_are_not_promoted():
     jobs = done(Rungs(4, 2, 400), [math.nan, 1, math.inf, math.nan])
-    assert jobs[4:] == [Job(1, 50, 250)]
+    assert jobs[4:] == [TrialStretch(1, 50, 250)]
     assert len(done(Rungs(4, 2, 400), [math.nan] * 4)) == 4
 
 
@@ -79,7 +79,7 @@ def test_asha_rounds_each_rung_separately(least, most, reduction, ends):
 
 def test_asha_hands_out_jobs_without_waiting_for_results_and_stops_at_the_budget():
     plan = Asha(10, 1000, 4, 95)
-    assert [plan.next() for _ in range(11)] == [Job(trial, 0, 10) for trial in range(10)] + [None]
+    assert [plan.next() for _ in range(11)] == [TrialStretch(trial, 0, 10) for trial in range(10)] + [None]
     assert plan.over
 
 

@@ -10,7 +10,7 @@ from run_folders import write_run
 
 from harness.commands.show.__main__ import main
 from harness.commands.sweeps import journal
-from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.journal import EndedJob
 from harness.commands.sweeps.saved import SavedJob, save_sweep
 from harness.records.latest import find_latest_run
 from harness.records.manifest import RunInfo, manifest
@@ -79,20 +79,20 @@ def test_a_run_that_has_ended_early_shows_its_error_and_fails_the_command(tmp_pa
 def test_a_sweep_shows_its_jobs_and_compares_those_that_have_finished(tmp_path, printed):
     save_sweep(tmp_path, ["-m", "seed=0,1,2"], [SavedJob(["data=sharded", f"seed={n}"], str(n)) for n in range(3)])
     write_run(tmp_path / "0")
-    journal.add(tmp_path, Ended(0, "seed=0", "0", "finished", 4.0, "target after 12 ms"))
+    journal.add(tmp_path, EndedJob(0, "seed=0", "0", "finished", 4.0, "target after 12 ms"))
     write_unfinished_run(tmp_path / "1")
     with lock_folder(tmp_path), lock_folder(tmp_path / "1"):
         text = printed(tmp_path)
     assert "running, 1 of 3 jobs finished" in text and "target after 12 ms" in text and "ranking of" in text
     assert "  1  seed=1  running: epoch 2.5 of 10" in text and "to continue" not in text
 
-    journal.add(tmp_path, Ended(1, "seed=1", "1", "interrupted", 1.0, ""))
+    journal.add(tmp_path, EndedJob(1, "seed=1", "1", "interrupted", 1.0, ""))
     text = printed(tmp_path)
     assert "interrupted, 1 of 3 jobs finished" in text and "-m resume=" in text
 
     (tmp_path / "2").mkdir()
     for number in (1, 2):
-        journal.add(tmp_path, Ended(number, f"seed={number}", str(number), "failed", 1.0, "it diverged"))
+        journal.add(tmp_path, EndedJob(number, f"seed={number}", str(number), "failed", 1.0, "it diverged"))
     text = printed(tmp_path)
     assert "ended, 1 of 3 jobs finished, 2 failed" in text and "to continue" not in text
 

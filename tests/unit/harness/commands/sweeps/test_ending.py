@@ -7,7 +7,7 @@ from trained_runs import write_sweep
 
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.ending import end_runs, find_open_sweeps
-from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.journal import EndedJob
 from harness.records.record import Record
 from harness.terminal.console import Terminal
 
@@ -25,6 +25,6 @@ def test_separate_runs_get_the_best_baseline(tmp_path: Path, capsys: pytest.Capt
 def test_a_runs_dir_has_its_queued_sweeps(tmp_path: Path) -> None:
     for name, status in (("done", "finished"), ("waiting", "queued")):
         (tmp_path / "sweeps" / name).mkdir(parents=True)
-        journal.add(tmp_path / "sweeps" / name, Ended(0, "seed=0", ".", status, 0.0, "", "7_0"))
+        journal.add(tmp_path / "sweeps" / name, EndedJob(0, "seed=0", ".", status, 0.0, "", "7_0"))
     assert find_open_sweeps(tmp_path) == find_open_sweeps(tmp_path / "sweeps") == [tmp_path / "sweeps/waiting"]
     assert not find_open_sweeps(tmp_path / "sweeps/waiting")

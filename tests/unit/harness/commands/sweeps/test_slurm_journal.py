@@ -7,10 +7,10 @@ import pytest
 
 from harness.commands.slurm import states
 from harness.commands.sweeps import journal
-from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.journal import EndedJob
 from harness.commands.sweeps.slurm_journal import settle_sweep
 
-QUEUED = Ended(0, "seed=0", ".", "queued", 0.0, "", "7_0")
+QUEUED = EndedJob(0, "seed=0", ".", "queued", 0.0, "", "7_0")
 
 
 @pytest.mark.parametrize(

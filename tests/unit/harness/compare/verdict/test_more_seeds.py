@@ -53,6 +53,6 @@ def test_a_method_that_has_lost_gets_no_more_seeds_and_the_others_tell_the_time(
     monkeypatch.setitem(NEEDS, "c", 6.0)
     write_sweep(tmp_path, [0], typed=[])
     for number, name in enumerate(NEEDS):
-        journal.add(tmp_path, journal.Ended(number, name, f"{number}-{name}-s0", "finished", 30.0, ""))
+        journal.add(tmp_path, journal.EndedJob(number, name, f"{number}-{name}-s0", "finished", 30.0, ""))
     assert "+hydra.sweeper.only_like=[0,1]" in read_arguments(tmp_path)
     assert "run about 5 seeds in all, which takes about 4 minutes: " in repr(twinclock.compare(tmp_path))

@@ -4,7 +4,7 @@ from statistics import fmean
 
 import pytest
 
-from harness.runner.twin.rounds import Timing, average_rounds, judge_measurements
+from harness.runner.twin.rounds import StepTime, average_rounds, judge_measurements
 
 QUIET = [6.0, 6.6, 5.4, 6.3, 5.8]
 MIXED = [13.4, 13.4, 12.9, 5.7, 6.8]
@@ -15,7 +15,7 @@ SLOW_WORKER = [(6.0, 13.0)] * 5
 def make_timing(round_ms):
     """Return the timing of a round, which is given as one time or as a time for each worker."""
     workers_ms = round_ms if isinstance(round_ms, tuple) else (round_ms, round_ms)
-    return Timing(0.0, fmean(workers_ms) / 1e3, workers_s=tuple(worker_ms / 1e3 for worker_ms in workers_ms))
+    return StepTime(0.0, fmean(workers_ms) / 1e3, workers_s=tuple(worker_ms / 1e3 for worker_ms in workers_ms))
 
 
 def judge(measurements_ms, earlier_ms):
@@ -74,5 +74,5 @@ def test_the_step_of_the_baseline_is_judged_too():
 
 def test_the_steps_of_all_rounds_keep_their_ratio():
     rounds = [(1.0, 1.5), (2.0, 3.0), (1.4, 4.0)]  # the plain medians would be 1.4 and 3
-    first, second = average_rounds([[Timing(0.0, step_s) for step_s in steps] for steps in rounds])
+    first, second = average_rounds([[StepTime(0.0, step_s) for step_s in steps] for steps in rounds])
     assert second.step_s / first.step_s == pytest.approx(1.5)

@@ -15,10 +15,10 @@ from composed import setup
 from hardware.real.cores.cuda import CudaDevice
 from harness.commands.fidelity.__main__ import main
 from harness.commands.fidelity.gpus import checking
-from harness.commands.fidelity.gpus.cases import CASES, Choice
-from harness.commands.fidelity.gpus.checking import Check, Result
-from harness.commands.fidelity.gpus.isolated import Ended, isolated
-from harness.commands.fidelity.gpus.machine import Machine
+from harness.commands.fidelity.gpus.cases import CASES, ChosenCases
+from harness.commands.fidelity.gpus.checking import CaseCheck, Check
+from harness.commands.fidelity.gpus.isolated import EndedProcess, isolated
+from harness.commands.fidelity.gpus.machine import GpuMachine
 from harness.commands.fidelity.gpus.report import anonymous, report, verdict
 from harness.errors import UserError
 
@@ -26,7 +26,7 @@ NVLINK = "     GPU0 GPU1\nGPU0  X  NV18\nGPU1 NV18  X"
 
 
 def machine(name="NVIDIA H100 80GB HBM3", count=2, capability="9.0", topology=NVLINK):
-    return Machine([CudaDevice(name, 80 * 2**30, capability)] * count, {"driver": "570.86.15"}, topology)
+    return GpuMachine([CudaDevice(name, 80 * 2**30, capability)] * count, {"driver": "570.86.15"}, topology)
 
 
 @pytest.mark.skipif(torch.cuda.is_available(), reason="needs a machine without a GPU")
@@ -69,10 +69,14 @@ def test_a_process_that_raises_or_hangs_leaves_its_traceback(tmp_path):
 
 def test_the_report_lists_failed_runs_and_cases_that_need_more_gpus(tmp_path, monkeypatch):
     ends = iter(
-        [Ended(1, "Traceback (most recent call last):\nerror: worker 1 raised"), Ended(None, ""), Ended(-11, "")]
+        [
+            EndedProcess(1, "Traceback (most recent call last):\nerror: worker 1 raised"),
+            EndedProcess(None, ""),
+            EndedProcess(-11, ""),
+        ]
     )
     monkeypatch.setattr(checking, "run_command", lambda *arguments: next(ends))
-    choice = Choice.of(["hardware=gpus", "algorithm=ddp,parallel_3d"])
+    choice = ChosenCases.of(["hardware=gpus", "algorithm=ddp,parallel_3d"])
     checks = [Check(case, choice, replace(machine(), is_exclusive=True), tmp_path, 5.0) for case in choice.cases]
     for check in checks:
         check.run()
@@ -92,8 +96,8 @@ def test_the_report_lists_failed_runs_and_cases_that_need_more_gpus(tmp_path, mo
     [("ddp", 1, [2, 1, 1]), ("gossip", 1, [2]), ("parameter_server", 1, [1]), ("parallel_3d", 2, [4])],
 )
 def test_ranks_that_share_a_gpu_are_never_timed(algorithm, count, workers, tmp_path, monkeypatch):
-    monkeypatch.setattr(checking, "run_command", lambda *arguments: Ended(1, ""))
-    choice = Choice.of(["hardware=gpus", f"algorithm={algorithm}"])
+    monkeypatch.setattr(checking, "run_command", lambda *arguments: EndedProcess(1, ""))
+    choice = ChosenCases.of(["hardware=gpus", f"algorithm={algorithm}"])
     check = Check(choice.cases[0], choice, machine(count=count), tmp_path, 5.0)
     check.run()
     values, *timed = commands = check.result.commands
@@ -104,7 +108,7 @@ def test_ranks_that_share_a_gpu_are_never_timed(algorithm, count, workers, tmp_p
 
 @pytest.mark.parametrize("difference", [1e-6, float("nan")])
 def test_values_that_differ_from_the_cpus_fail_the_check(difference):
-    result = Result(CASES[0], difference=difference, rates={"real": 110.0, "predicted": 100.0})
+    result = CaseCheck(CASES[0], difference=difference, rates={"real": 110.0, "predicted": 100.0})
     assert result.is_wrong and "DIFFER" in verdict(result) and "predicted time +10%" in verdict(result)
 
 
