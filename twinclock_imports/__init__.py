@@ -5,7 +5,7 @@ The packages have common names, such as `algorithms`, so an installation keeps t
 else has. It must import nothing that Python has not loaded yet.
 
     shared_names.py   lets a user's package and Twinclock's have the same name in one process
-    users_modules.py  finds a user's modules with such names, and refuses those that cannot be imported
+    users_modules.py  tells a user's modules from Twinclock's, and refuses a name that both need
     own_process.py    is the first import of the processes that Twinclock starts
     openmp_binding.py drops the variables with which importing torch would bind the process to one core
     stubs.py          writes the stubs in which type checkers and editors find the public names
@@ -31,8 +31,9 @@ class LastFinder:
     @staticmethod
     def find_spec(name: str, path: object = None, target: object = None):  # type: ignore[no-untyped-def]
         """Return the `ModuleSpec` of one of Twinclock's modules, or None."""
+        # These imports are not lazy, since resolving a lazy one may lead to this method again, and would then fail.
         if name == "twinclock_imports":  # in an editable install
-            from importlib.machinery import PathFinder  # noqa: PLC0415 - Python's start must not wait for it
+            from importlib.machinery import PathFinder  # noqa: PLC0415
 
             return PathFinder.find_spec(name, [HOME])
         if name.partition(".")[0] not in (*PACKAGES, "conf", "run", "twinclock"):

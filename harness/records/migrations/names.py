@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from twinclock_imports.users_modules import has_ours, users_module
+from twinclock_imports.users_modules import find_users_module, has_our_module
 
 # Today's name of a whole module, or of one class. When a name on the right moves again, change its row too.
 RENAMED = {
@@ -66,7 +66,7 @@ def find_current_name(path: str, folders: Sequence[str] = ()) -> str:
     module, _, name = path.rpartition(".")
     if path not in RENAMED and module not in RENAMED:
         return path
-    if not has_ours(path) and users_module(path, folders):
+    if not has_our_module(path) and find_users_module(path, folders):
         return path
     return RENAMED.get(path) or f"{RENAMED[module]}.{name}"
 
