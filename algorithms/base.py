@@ -26,25 +26,28 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, Literal
 
+lazy import torch
+
 from harness.core.declarations.preflight import Axis, Preflight
 from harness.problems.hints import Suggestion
 from harness.rules import Component, Count, Positive, shared_settings
 from twinclock_imports.users_modules import is_ours
+lazy from algorithms.parts.advice.memory import find_common_savings  # few runs need it
+lazy from algorithms.parts.split_models.after_run import check_after_run  # few runs need it
+lazy from algorithms.parts.step.warm_up import warm_up_parts  # few runs need it
+lazy from harness.core.declarations.memory_use import MemoryUse, Saving
+lazy from harness.core.worker import Worker
+lazy from harness.problems.base import Problem
+lazy from harness.state.attributes import Counters
+lazy from harness.state.watched_parameters import Kind
 
-if TYPE_CHECKING:
-    import torch
-
+if TYPE_CHECKING:  # the annotation of a field would resolve a lazy import
     from algorithms.parts.mixing.matrices import Mixing
     from algorithms.parts.optimizers.built_in import Optimizer
     from algorithms.parts.optimizers.schedules import Schedule
     from algorithms.parts.pipeline.schedules import PipelineSchedule
     from algorithms.parts.replica.inner import Inner
-    from harness.core.declarations.memory_use import MemoryUse, Saving
-    from harness.core.worker import Worker
-    from harness.problems.base import Problem
     from harness.sampling.splits import Split
-    from harness.state.attributes import Counters
-    from harness.state.watched_parameters import Kind
 
 __all__ = ["Algorithm", "Axis", "Baseline", "KnownSettings", "Preflight", "Takes"]
 
@@ -201,8 +204,6 @@ class Algorithm(Component, ABC):
         self, problem: Problem, num_workers: int, epochs: float, buffers: Sequence[str], counters: Counters
     ) -> None:
         """Repeat the checks of `preflight` on a split model as it is after the run; see `after_run.py`."""
-        from algorithms.parts.split_models.after_run import check_after_run  # noqa: PLC0415 - few runs need it
-
         check_after_run(lambda trained: self.preflight(trained, num_workers, epochs), problem, buffers, counters)
 
     @abstractmethod
@@ -253,8 +254,6 @@ class Algorithm(Component, ABC):
 
     def _warm_up_gpu(self, problem: Problem, device: torch.device, compute_dtype: str) -> None:
         """Let a real GPU load the kernels of the optimizers, the compression and the sharding. This is not timed."""
-        from algorithms.parts.step.warm_up import warm_up_parts  # noqa: PLC0415 - few runs need it
-
         warm_up_parts(self, problem, device, compute_dtype)
 
     def releases_gil(self, problem: Problem) -> bool:
@@ -271,6 +270,4 @@ class Algorithm(Component, ABC):
 
     def suggest_savings(self, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
         """Return settings that save memory: first the algorithm's own, then the ones that most algorithms have."""
-        from algorithms.parts.advice.memory import find_common_savings  # noqa: PLC0415 - few runs need it
-
         return find_common_savings(self, problem, num_workers, use)

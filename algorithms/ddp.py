@@ -88,7 +88,8 @@ class DDP(DataParallel, Float8Settings):
         """
         if self.float8:
             with worker.clock.paused():
-                from algorithms.parts.float8.layers import Float8Layers  # noqa: PLC0415 - it imports FSDP, slowly
+                # This imports FSDP, which is slow. It is no lazy import, so that it visibly stays off the clock.
+                from algorithms.parts.float8.layers import Float8Layers  # noqa: PLC0415
 
                 Float8Layers(problem, self.float8_recipe, self.float8_skip).convert_(model)
         tables = choose_tables(worker)  # sparse embedding tables

@@ -9,6 +9,8 @@ from pathlib import Path
 from harness.errors import UserError
 from harness.terminal.commands import typed
 from harness.terminal.console import status_of
+lazy from experiments.lectures.lecture import new_folder, rows, where  # a list needs no libraries
+lazy from experiments.pictures import publish
 
 _NOT_LECTURES = ("lecture", "__init__", "__main__")
 NAMES = sorted(path.stem for path in Path(__file__).parent.glob("*.py") if path.stem not in _NOT_LECTURES)
@@ -46,9 +48,6 @@ def give(name: str, settings: list[str]) -> int:
     Raises:
         UserError: if there is no such lecture, or no run finished.
     """
-    from experiments.lectures.lecture import new_folder, rows, where  # noqa: PLC0415 - a list needs no libraries
-    from experiments.pictures import publish  # noqa: PLC0415
-
     if name not in NAMES:
         raise UserError(f"{name} is not a lecture: use one of {', '.join(NAMES)}")
     lecture = import_module(f"{__package__}.{name}").LECTURE

@@ -8,6 +8,9 @@ from pathlib import Path
 
 from harness.commands.run.hydra_main import MISTAKES, leave, sentence
 from harness.settings.composing import composed
+lazy from experiments.lost_updates.counting import count  # --help must not wait for torch
+lazy from harness.runner.build import build_setup
+lazy from harness.runner.check import check_setup
 
 DESCRIPTION = """\
 Count the additions that a run without locks loses, real or simulated, with the settings of `twinclock run`:
@@ -26,10 +29,6 @@ def main(arguments: Sequence[str]) -> int:
     try:
         overrides = ["algorithm=hogwild", "problem=logistic_regression", "tracking=none", *options.overrides]
         config = composed(overrides, options.config_dir, as_hydra=True)
-        from experiments.lost_updates.counting import count  # noqa: PLC0415 - --help must not wait for torch
-        from harness.runner.build import build_setup  # noqa: PLC0415
-        from harness.runner.check import check_setup  # noqa: PLC0415
-
         setup, _ = check_setup(build_setup(config))
         counts = count(setup)
     except KeyboardInterrupt:

@@ -22,6 +22,7 @@ from harness.core.program.program import Program
 from harness.environment.system import allowed_cpus
 from harness.errors import UserError, require
 from harness.rules import Count, Positive, optional
+lazy from hardware.real.workers.processes import run_in_processes  # only a run needs it
 
 
 @dataclass(frozen=True)
@@ -98,8 +99,6 @@ class Gpus(Hardware):
 
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:
         """Run the program in processes; see `Hardware.execute`."""
-        from hardware.real.workers.processes import run_in_processes  # noqa: PLC0415 - imports torch.distributed lazily
-
         execution = run_in_processes(self._crew, program, progress)
         execution.facts = {**self._collect_facts(), "workers": "processes", **execution.facts}
         if max(Counter(self._placed).values()) > 1:  # some GPU has several ranks

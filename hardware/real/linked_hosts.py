@@ -23,6 +23,7 @@ from harness.environment.system import UNPINNED, may_pin, require_linux
 from harness.errors import UserError
 from harness.rules import Count, Positive
 from twinclock_imports.openmp_binding import note_hidden_cores
+lazy from hardware.real.workers.processes import run_in_processes  # only a run needs it
 
 
 @dataclass(frozen=True)
@@ -99,8 +100,6 @@ class LinkedHosts(Hardware):
 
     @override
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:
-        from hardware.real.workers.processes import run_in_processes  # noqa: PLC0415 - imports torch.distributed lazily
-
         try:
             with connected(max(self.hosts) + 1, self.network) as namespaces:
                 crew = replace(self._crew, namespaces=[namespaces[host] for host in self.hosts])

@@ -20,6 +20,8 @@ from harness.environment.system import OFF_LINUX, UNPINNED, is_linux, may_pin
 from harness.errors import UserError, require
 from harness.rules import Count, Positive, optional
 from twinclock_imports.openmp_binding import note_hidden_cores
+lazy from hardware.real.threads import run_in_threads
+lazy from hardware.real.workers.processes import run_in_processes  # only a run needs it
 
 
 @dataclass(frozen=True)
@@ -152,9 +154,6 @@ class RealMachine(Hardware):
 
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:
         """Run the program in threads or processes; see `Hardware.execute`."""
-        from hardware.real.threads import run_in_threads  # noqa: PLC0415
-        from hardware.real.workers.processes import run_in_processes  # noqa: PLC0415 - imports torch.distributed lazily
-
         if program.algorithm.releases_gil(program.problem):
             execution = run_in_threads(self._crew, program, progress)
             workers = {"workers": "threads"}

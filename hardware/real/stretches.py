@@ -15,7 +15,7 @@ A chunk in a queue is always trained on. So the queues get shorter as a checkpoi
 import os
 import threading
 from collections.abc import Hashable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 import torch
@@ -27,10 +27,8 @@ from harness.kernels.access import abandon_locks, lock_words, open_mutex
 from harness.kernels.lanes import APART, LANE, START_NS, STOP, TICKETS
 from harness.kernels.merge import check_mergeable
 from harness.kernels.stretch import compile_advance
-
-if TYPE_CHECKING:
-    from hardware.real.thread_place import ThreadPlace
-    from hardware.real.threads import _Run
+lazy from hardware.real.thread_place import ThreadPlace
+lazy from hardware.real.threads import _Run
 
 STRETCH_S = 0.25  # the queues have chunks for at most this long, so that the progress bar moves
 NEVER = 2**62  # a number of samples that no stretch reaches

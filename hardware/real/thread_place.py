@@ -5,7 +5,7 @@ from array import array
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, override
+from typing import override
 
 import numpy as np
 import torch
@@ -25,9 +25,7 @@ from harness.core.contract.rows import Rows
 from harness.core.serialization.spool import hold_or_spool
 from harness.kernels.access import Access
 from harness.kernels.base import Kernel, Model
-
-if TYPE_CHECKING:
-    from hardware.real.threads import _Run
+lazy from hardware.real.threads import _Run
 
 
 @dataclass(frozen=True)

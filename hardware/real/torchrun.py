@@ -25,6 +25,7 @@ from harness.environment.system import UNPINNED, may_pin
 from harness.errors import UserError, require
 from harness.rules import Count, Positive, optional
 from twinclock_imports.openmp_binding import note_hidden_cores
+lazy from hardware.real.world.leader import cards_of, lead  # only a run needs it
 
 ON_CPUS = "set hardware.backend=gloo to train on CPUs"
 
@@ -161,8 +162,6 @@ class Torchrun(Hardware):
         """Run on all ranks, or in processes on rank 0's host if fewer ranks are needed; see `Hardware.execute`."""
         if self.workers_offered < self._world.size:
             return self._make_local_hardware(self.workers_offered, self.intra_op_threads).execute(program, progress)
-        from hardware.real.world.leader import lead  # noqa: PLC0415 - imports torch.distributed lazily
-
         execution = lead(self._world, self._crew, self._cards, program, progress)
         execution.facts = {**self._collect_facts(), "workers": "ranks", **execution.facts}
         if self._describe_oversubscription():
@@ -201,8 +200,6 @@ class Torchrun(Hardware):
     @cached_property
     def _cards(self) -> list[Card]:
         """The host, cores and device that each rank has reported."""
-        from hardware.real.world.leader import cards_of  # noqa: PLC0415 - imports torch.distributed lazily
-
         assert not self._world.planned_hosts
         return cards_of(self._world, self.timeout_s)
 

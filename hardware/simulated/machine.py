@@ -6,12 +6,11 @@ messages take, and `hardware/memory` what it costs to share memory. docs/concept
 and where the model is wrong.
 """
 
-# Only this file chooses between training, a prediction and `timed_as`. It imports the last two when they are chosen.
-# ruff: noqa: PLC0415
+# Only this file chooses between training, a prediction and `timed_as`. It imports the last two lazily.
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Self, override
+from typing import Self, override
 
 from hardware.base import Execution
 from hardware.simulated.execution.averaging import simulate_averaging_s
@@ -23,9 +22,11 @@ from hardware.simulated.execution.server_hosts import move_servers
 from hardware.simulated.execution.simulation import Simulation
 from harness.core.declarations.preflight import Axis
 from harness.core.program.program import Program
-
-if TYPE_CHECKING:
-    from hardware.simulated.prediction.collapse.symmetry import Symmetry
+lazy from hardware.simulated.prediction.collapse.choice import refuse_uneven_ranks
+lazy from hardware.simulated.prediction.collapse.symmetry import Symmetry
+lazy from hardware.simulated.prediction.run import predict
+lazy from hardware.simulated.prediction.simulation import build_prediction
+lazy from hardware.simulated.timed_as.run import execute, profile_of
 
 
 @dataclass(frozen=True)
@@ -39,16 +40,12 @@ class Simulated(Description):
     @override
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:
         if program.timed_as is not None:
-            from hardware.simulated.timed_as.run import execute
-
             return execute(self, program, progress)
         return self.followed(program, progress, Follower())
 
     @override
     def followed(self, program: Program, progress: Callable[[int], None], follower: Follower) -> Execution:
         if program.problem.is_fake:
-            from hardware.simulated.prediction.run import predict
-
             return predict(self, program, progress, follower)
         return train(self, program, progress, follower)
 
@@ -72,8 +69,6 @@ class Simulated(Description):
             replays: whether the devices can record repeated work on fake tensors, and replay it.
         """
         if symmetry is not None or replays:
-            from hardware.simulated.prediction.simulation import build_prediction
-
             return build_prediction(self, seed, named, num_servers, symmetry, replays)
         return BUILDER.get()(self, seed, named, num_servers)  # `build_simulation`, unless a prediction has replaced it
 
@@ -83,14 +78,10 @@ class Simulated(Description):
 
     @override
     def check_alike(self, axes: Sequence[Axis]) -> None:
-        from hardware.simulated.prediction.collapse.choice import refuse_uneven_ranks
-
         refuse_uneven_ranks(self, axes)
 
     @override
     def check_timed(self, large: Program) -> None:
-        from hardware.simulated.timed_as.run import profile_of
-
         failure = profile_of(self, large).failure
         if failure is not None:
             raise failure

@@ -128,7 +128,7 @@ def test_a_removal_has_an_upgrade_step():
 
 
 def test_every_public_signature_can_be_inspected():
-    """An annotation must stay in quotes if it has a name that is imported only for type checkers."""
+    """A name in an annotation must be imported lazily, and not only for type checkers."""
     failures = []
     for name in twinclock.__all__:
         public = getattr(twinclock, name)

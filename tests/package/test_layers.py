@@ -56,6 +56,12 @@ ASK_FOR_FAKE_TENSORS = (
     "harness/runner/program/stream_division.py",  # a prediction reads no stream
     "harness/runner/twin/measuring.py",  # a prediction times no step on real cores
 )
+ON_THE_CLOCK = (
+    *("algorithms", "harness/core", "harness/kernels", "harness/problems", "harness/sampling", "harness/state"),
+    *(f"hardware/real/{folder}" for folder in REAL),
+)
+# The lazy imports in those folders that only checks, advice, the warm-up and the compiling use.
+LAZY_OFF_THE_CLOCK = {"check_after_run", "check_layers", "event", "find_common_savings", "warm_up_parts"}
 ONLY_IN = {
     "wandb": ("harness/records/tracking/wandb_runs.py", "harness/core/user_logs/wandb_media.py"),
     "wandb_workspaces": "harness/records/tracking/wandb_workspace.py",
@@ -69,15 +75,38 @@ def parsed(path):
     return ast.parse(path.read_text())
 
 
+def bound_name(alias):
+    return alias.asname or alias.name.partition(".")[0]
+
+
+def lazy_names(path):
+    """Return the names that a file imports lazily."""
+    return {bound_name(alias) for node in parsed(path).body if getattr(node, "is_lazy", False) for alias in node.names}
+
+
+@functools.cache
+def lazy_types(path):
+    """Return the lazily imported names that a file has only in annotations, and so does not resolve when it runs."""
+    unused = lazy_names(path)
+    nodes = [parsed(path)] if unused else []
+    for node in nodes:
+        if isinstance(node, ast.Name):
+            unused.discard(node.id)
+        annotations = (getattr(node, "annotation", None), getattr(node, "returns", None))
+        nodes += (child for child in ast.iter_child_nodes(node) if child not in annotations)
+    return unused
+
+
 @functools.cache
 def imports(path, for_types=True):
-    """Return what a file imports, also inside functions. `for_types` includes what only type checkers import."""
+    """Return what a file imports, also lazily or inside functions. `for_types` includes what only annotations need."""
+    left_out = set() if for_types else lazy_types(path)
     found, nodes = [], [parsed(path)]
     for node in nodes:
         if isinstance(node, ast.Import):
-            found += [alias.name for alias in node.names]
+            found += [alias.name for alias in node.names if bound_name(alias) not in left_out]
         elif isinstance(node, ast.ImportFrom) and node.module:
-            found += [f"{node.module}.{alias.name}" for alias in node.names]
+            found += [f"{node.module}.{alias.name}" for alias in node.names if bound_name(alias) not in left_out]
         elif for_types or not (isinstance(node, ast.If) and getattr(node.test, "id", "") == "TYPE_CHECKING"):
             nodes += (each for each in ast.iter_child_nodes(node) if not isinstance(each, ast.expr))
     return found
@@ -175,7 +204,7 @@ def test_an_ordinary_run_imports_no_optional_part_of_the_hardware():
             name = ".".join(path.relative_to(ROOT).with_suffix("").parts)
             if path != chooser and not within(name, [*OPTIONAL, *commands, "harness.commands.sweeps.taped_job"]):
                 assert not [module for module in imports(path) if within(module, [*OPTIONAL, *commands])], path
-    at_import = [node.module for node in parsed(chooser).body if isinstance(node, ast.ImportFrom)]
+    at_import = [node.module for node in parsed(chooser).body if isinstance(node, ast.ImportFrom) and not node.is_lazy]
     assert not [module for module in at_import if within(module, OPTIONAL)]
 
 
@@ -240,4 +269,21 @@ def test_few_files_ask_whether_a_run_is_a_prediction():
 
 def test_no_module_of_the_runner_imports_another_for_types_only():
     """Such an import hides a cycle."""
-    assert not [path for path in sources("harness/runner") if "TYPE_CHECKING" in path.read_text()]
+    assert not [path for path in sources("harness/runner") if "TYPE_CHECKING" in path.read_text() or lazy_types(path)]
+
+
+def test_no_field_has_a_lazy_type():
+    """A dataclass or a named tuple evaluates the annotations of its fields, and so would import the type at once."""
+    for path in [*sources("algorithms"), *sources("hardware"), *sources("harness"), *sources("experiments")]:
+        lazy = lazy_names(path)
+        classes = [node for node in ast.walk(parsed(path)) if isinstance(node, ast.ClassDef)] if lazy else []
+        fields = [node for cls in classes for node in cls.body if isinstance(node, ast.AnnAssign)]
+        names = {node.id for field in fields for node in ast.walk(field.annotation) if isinstance(node, ast.Name)}
+        assert not names & lazy, path
+
+
+@pytest.mark.parametrize("package", ON_THE_CLOCK)
+def test_code_on_the_clock_resolves_no_lazy_import(package):
+    """The first use of such a name would add the time of the import to a worker's step."""
+    for path in sources(package):
+        assert lazy_names(path) - lazy_types(path) <= LAZY_OFF_THE_CLOCK, path

@@ -1,13 +1,11 @@
 """Suggests settings with which workers need less memory, and estimates how much each one saves."""
 
-from typing import TYPE_CHECKING, Protocol, runtime_checkable
+from typing import Protocol, runtime_checkable
 
 from algorithms.parts.optimizers.built_in import Optimizer
 from harness.core.declarations.memory_use import MemoryUse, Saving
 from harness.problems.base import Problem
-
-if TYPE_CHECKING:
-    from algorithms.base import Algorithm
+lazy from algorithms.base import Algorithm
 
 
 @runtime_checkable

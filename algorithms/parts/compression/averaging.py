@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, override
+from typing import override
 
 import torch
 import torch.distributed as dist
@@ -17,9 +17,7 @@ from algorithms.parts.compression.error_feedback import Sender
 from algorithms.parts.sums import round_into_, upcast_for_sum
 from harness.core.declarations.inner_work import inner_work
 from harness.state.stateful import Stateful
-
-if TYPE_CHECKING:
-    from algorithms.parts.compression.compressor import Compressor
+lazy from algorithms.parts.compression.compressor import Compressor
 
 
 class Averaging(ABC):

@@ -10,15 +10,11 @@ must be a contraction, because the errors of an unbiased Q with a large variance
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import torch
 
 from harness.errors import require
 from harness.state.stateful import Stateful
-
-if TYPE_CHECKING:
-    from algorithms.parts.compression.compressor import Compressor
+lazy from algorithms.parts.compression.compressor import Compressor
 
 
 class ErrorFeedback(Stateful):

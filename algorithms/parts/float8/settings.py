@@ -8,6 +8,7 @@ from algorithms.parts.float8.recipes import Recipe, recipe_of
 from algorithms.parts.split_models.setting_names import NamedSettings, SettingNames
 from harness.problems.base import Problem
 from harness.rules import optional
+lazy from algorithms.parts.float8.layers import check_layers  # it imports FSDP, which is slow
 
 
 @dataclass(frozen=True)
@@ -44,7 +45,5 @@ def add_float8(
     if recipe is None:
         no_effect = [f"{names.prefix}.float8_skip has no effect: {names.prefix}.float8 is false"] if skipped else []
         return replace(preflight, notes=[*preflight.notes, *no_effect])
-    from algorithms.parts.float8.layers import check_layers  # noqa: PLC0415 - it imports FSDP, which is slow
-
     no_effect = check_layers(problem, recipe, skipped, names)
     return replace(preflight, notes=[*preflight.notes, *no_effect], float8=None if no_effect else recipe.name)

@@ -21,13 +21,11 @@ schedule.at(worker)`. Workers in lockstep get the same factor.
 import math
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal, override
+from typing import Literal, override
 
 from harness.rules import BelowOne, Component, Fraction, NonNegative, Positive, UpToOne
 from harness.state.parts import copy_part
-
-if TYPE_CHECKING:
-    from harness.core.worker import Worker
+lazy from harness.core.worker import Worker
 
 
 @dataclass(frozen=True)
@@ -70,11 +68,11 @@ class Schedule(Component, ABC):
         """Return the epoch at which the warm-up ends."""
         return self.warmup_epochs
 
-    def at(self, worker: "Worker") -> float:  # noqa: UP037 - for `inspect.signature`
+    def at(self, worker: Worker) -> float:
         """Return the learning rate factor for the worker's latest batch."""
         return self.factor(worker.sampler.elapsed_epochs, worker.sampler.total_epochs)
 
-    def after(self, worker: "Worker", epochs: float, total_epochs: float) -> float:  # noqa: UP037 - for `inspect.signature`
+    def after(self, worker: Worker, epochs: float, total_epochs: float) -> float:
         """Return the factor for a rank that counts epochs itself, as a server does."""
         return self.factor(epochs, total_epochs)
 

@@ -31,7 +31,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pkgutil import resolve_name
 from types import MethodType
-from typing import TYPE_CHECKING, Any, override
+from typing import Any, override
 from weakref import WeakKeyDictionary
 
 import torch
@@ -47,11 +47,9 @@ from harness.problems.outline import shapes_of
 from harness.rules import optional
 from harness.signatures import read_signature
 from harness.target import is_rising
-
-if TYPE_CHECKING:
-    from algorithms.base import Algorithm
-    from harness.core.worker import Worker
-    from harness.problems.base import Problem
+lazy from algorithms.base import Algorithm
+lazy from harness.core.worker import Worker
+lazy from harness.problems.base import Problem
 
 _LENGTHS = ("total_steps", "T_max", "num_training_steps")  # arguments that default to the length of the run
 _PERCENT = re.compile(r"\d+(\.\d+)?%")

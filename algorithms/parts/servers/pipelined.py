@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from itertools import compress, product
-from typing import TYPE_CHECKING, override
+from typing import override
 
 import torch
 import torch.distributed as dist
@@ -39,9 +39,7 @@ from harness.core.declarations.headers import announce, copy_in_background, expe
 from harness.core.worker import Worker
 from harness.problems.batch import Samples
 from harness.state.parameters import Slot
-
-if TYPE_CHECKING:
-    from algorithms.parts.servers.algorithm import ServerAlgorithm
+lazy from algorithms.parts.servers.algorithm import ServerAlgorithm
 
 _FIRST_FLAGS_TAG = FIRST_BUCKET_TAG + MOST_BUCKETS
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import compress
-from typing import TYPE_CHECKING, Any, override
+from typing import Any, override
 
 import torch
 import torch.distributed as dist
@@ -22,9 +22,7 @@ from harness.core.declarations.inner_work import inner_work
 from harness.core.worker import Worker
 from harness.state.parameters import Slot
 from harness.state.stateful import Stateful
-
-if TYPE_CHECKING:
-    from algorithms.parts.servers.algorithm import ServerAlgorithm
+lazy from algorithms.parts.servers.algorithm import ServerAlgorithm
 
 # The codes in the header of a push, and then the tags of further messages.
 LEAVES = 0  # the worker disconnects, and the push has no gradient

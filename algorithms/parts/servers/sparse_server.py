@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, cast, override
+from typing import cast, override
 
 import torch
 import torch.distributed as dist
@@ -18,9 +18,7 @@ from algorithms.parts.sparse.rows import Rows, sum_rows
 from algorithms.parts.step.gradient import clip_
 from harness.core.worker import Worker
 from harness.state.parameters import Slot
-
-if TYPE_CHECKING:
-    from algorithms.parts.servers.algorithm import ServerAlgorithm
+lazy from algorithms.parts.servers.algorithm import ServerAlgorithm
 
 _MOST_LISTED = 64  # a longer list in `_changed` is merged into one tensor, or it would grow while a worker never pulls
 

@@ -10,7 +10,6 @@ from contextlib import suppress
 from dataclasses import fields
 from functools import partial
 from itertools import accumulate
-from typing import TYPE_CHECKING
 
 import torch
 
@@ -24,9 +23,7 @@ from harness.state.parameters import Slot
 from harness.state.parts import copy_part
 from harness.state.random_streams import forked_generators
 from twinclock_imports.users_modules import is_ours
-
-if TYPE_CHECKING:
-    from algorithms.base import Algorithm
+lazy from algorithms.base import Algorithm
 
 STEPS = 2  # the first step creates the state of an optimizer or of error feedback, and the second uses it
 LONGEST_SIDE = 8  # of the stand-ins for a large model's parameters

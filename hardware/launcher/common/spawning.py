@@ -24,6 +24,7 @@ import torch.multiprocessing
 from harness.environment.patching import patch
 from harness.libraries import LIBRARIES
 from harness.state.lazy_names import read_globals, read_name
+from twinclock_imports.users_modules import is_ours
 
 RAN_IN_EVERY_RANK = (
     "the script ran in every rank until it started its own, and from there on once, since it had made a group, slept "
@@ -94,7 +95,8 @@ class _Reach:
         if kind in (MethodType, staticmethod, classmethod):
             return [target.__func__]
         if kind is FunctionType:
-            if target.__code__.co_filename.startswith(LIBRARIES):  # it may be a decorator around the user's function
+            is_library = target.__code__.co_filename.startswith(LIBRARIES)
+            if is_library or is_ours(str(target.__globals__.get("__name__"))):  # it may wrap the user's function
                 return [getattr(target, "__wrapped__", None)]
             names = _collect_names(target.__code__)
             self.has_code = True

@@ -6,7 +6,7 @@ Here `rank` is a rank in the group, and `ranks[rank]` is its global rank. Sends 
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
 
 import numpy as np
 import torch
@@ -17,9 +17,7 @@ from hardware.simulated.communication.mailbox import Mailbox
 from hardware.simulated.communication.values import MADE_UP, RankCall, described, nbytes, unwatched
 from harness.core.declarations.headers import get_expected_senders, get_watched_senders
 from harness.errors import WorkerFailed, describe_error
-
-if TYPE_CHECKING:
-    from hardware.simulated.communication.fabric import Fabric
+lazy from hardware.simulated.communication.fabric import Fabric
 
 ROOTED = ("broadcast", "reduce", "gather", "scatter")  # collectives with a root rank
 _LISTED = 16  # the most ranks that an error message lists in full

@@ -9,15 +9,13 @@ begins when the last rank has arrived, and a message begins when both sides have
 import sys
 from collections.abc import Callable, Collection, Hashable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 import numpy as np
 import torch
 
 from hardware.simulated.engine.activity import Signal
-
-if TYPE_CHECKING:
-    from hardware.simulated.communication.gloo_threads import GlooThreads
+lazy from hardware.simulated.communication.gloo_threads import GlooThreads
 
 _LATEST_FINITE_S = sys.float_info.max
 

@@ -3,7 +3,6 @@
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING
 
 import numpy as np
 import torch
@@ -13,9 +12,7 @@ from hardware.simulated.communication.values import MADE_UP, described, is_fake,
 from hardware.simulated.engine.activity import Signal
 from harness.core.declarations.headers import announce, announced
 from harness.errors import WorkerFailed
-
-if TYPE_CHECKING:
-    from hardware.simulated.communication.fabric import Fabric
+lazy from hardware.simulated.communication.fabric import Fabric
 
 QUEUED = "NCCL runs messages in the order of their calls: put those that cross into one batch_isend_irecv"
 MIXED = "NCCL does not match a message of batch_isend_irecv with a single one: batch both sides, or neither"

@@ -3,7 +3,7 @@
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from typing import TYPE_CHECKING, Any, Self, override
+from typing import Any, Self, override
 
 import torch
 from torch import Tensor
@@ -18,9 +18,7 @@ from hardware.simulated.costs.metering import Meter
 from hardware.simulated.costs.substitution import Substitution
 from hardware.simulated.torch_tools.operators import ALIAS, ALLOCATE, wraps_others
 from harness.environment.torch_private import FakeTensor
-
-if TYPE_CHECKING:
-    from hardware.simulated.costs.compute import Charge, Made, Roofline
+lazy from hardware.simulated.costs.compute import Charge, Made, Roofline
 
 _NO_KERNEL = {*ALLOCATE, "promote_types", "result_type", "can_cast"}  # these do not end a fused kernel
 _ADD = torch.ops.aten.add_.Tensor

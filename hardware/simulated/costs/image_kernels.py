@@ -7,15 +7,13 @@ arithmetic, so they take the root of the sum of the squares of both times.
 
 from collections.abc import Callable
 from math import ceil, hypot, prod
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from hardware.simulated.costs.counts.convolutions import Convolution, is_channels_last, list_passes
 from hardware.simulated.costs.counts.matmuls import Matmul
 from hardware.simulated.costs.counts.operands import nbytes, tensors
 from hardware.simulated.costs.gpu.kernels import TILE
-
-if TYPE_CHECKING:
-    from hardware.simulated.costs.compute import Roofline
+lazy from hardware.simulated.costs.compute import Roofline
 
 # cuDNN's convolutions: fitted to 701 timings on V100 and A100; the median residual is 18%.
 # The timings are from baidu-research/DeepBench (results/train) and xwang233/code-snippet.

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import torch
 
@@ -20,9 +20,7 @@ from hardware.simulated.torch_tools.operators import ALIAS, wraps_others
 from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import FakeTensor
 from harness.problems.fake.spending import SPEND
-
-if TYPE_CHECKING:
-    from hardware.simulated.costs.compute import Charge, Made, Roofline
+lazy from hardware.simulated.costs.compute import Charge, Made, Roofline
 
 _aten = torch.ops.aten
 _DEVICE = torch.ops.prim.device.default

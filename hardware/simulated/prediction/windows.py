@@ -14,7 +14,7 @@ exchange between workers that also exchange more in every step. Such an algorith
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -22,9 +22,7 @@ from hardware.periods import SCALARS_BYTES, are_connected, find_period, groups_i
 from hardware.simulated.prediction.collapse.symmetry import Symmetry
 from harness.core.program.program import Program
 from harness.problems.outline import whole_layout
-
-if TYPE_CHECKING:
-    from hardware.simulated.prediction.steps import Steps
+lazy from hardware.simulated.prediction.steps import Steps
 
 GROWTH = 4  # a run whose steps show no period is repeated with this many times as many
 MOST_STEPS = 1200  # no run is repeated if a worker would take more steps than this

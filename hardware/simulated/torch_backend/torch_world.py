@@ -35,6 +35,7 @@ from harness.environment.torch_private import _distributed_c10d as native
 from harness.environment.torch_private import _World, require
 from harness.errors import UserError
 from harness.state.random_streams import forked_generators
+lazy from hardware.simulated.torch_backend import torch_fakes  # torch's pipelining takes a second to import
 
 _thread: Any = threading.local()  # .world: that of the calling thread's rank
 
@@ -153,8 +154,6 @@ def _disable_monitors() -> Iterator[None]:
 
 def _adapt_to_fakes() -> AbstractContextManager[None]:
     require("a model of fake tensors")
-    from hardware.simulated.torch_backend import torch_fakes  # noqa: PLC0415 - torch's pipelining takes a second to import
-
     return torch_fakes.adapted()
 
 

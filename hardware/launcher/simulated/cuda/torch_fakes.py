@@ -15,6 +15,7 @@ from hardware.launcher.simulated.cuda.library import NoGpus, library
 from hardware.launcher.simulated.fake.mode import backend_of
 from harness.environment.patching import patch
 from harness.environment.torch_private import FakeTensor, FakeTensorMode, _disable_current_modes, tree_leaves
+lazy from hardware.simulated.torch_backend import torch_fakes  # torch's pipelining takes a second to import
 
 _TOOL_FOLDERS = Path(torch.__file__).parent, Path(__file__).parents[3]  # torch and hardware/
 _NOT_THE_SCRIPTS = tuple(os.path.join(folder, "") for folder in _TOOL_FOLDERS)
@@ -46,8 +47,6 @@ def watch() -> None:
 
 @cache
 def _adapt_torch() -> None:
-    from hardware.simulated.torch_backend import torch_fakes  # noqa: PLC0415 - torch's pipelining takes a second to import
-
     _for_good.enter_context(torch_fakes.adapted())
 
 

@@ -12,6 +12,7 @@ from hardware.launcher.simulated.cuda.refusals import refused
 from hardware.launcher.simulated.timing.notes import note
 from harness.environment.after_import import after_import
 from harness.environment.patching import patch
+lazy from hardware.launcher.simulated.cuda.triton_kernels import grid  # triton is optional
 
 _VERSIONS = ("3.7", "3.8", "3.9")  # the versions of triton whose interpreters were tried
 _SHARED_KIB = {(7, 0): 96, (7, 5): 64, (8, 0): 163, (9, 0): 227, (10, 0): 227}  # a block's, by capability; others: 99
@@ -55,8 +56,6 @@ def _patch_triton(costs: Costs, triton: Any) -> None:
 def _import_grid(triton: ModuleType) -> Any:
     if not triton.__version__.startswith(tuple(f"{version}." for version in _VERSIONS)):
         refused(f"a kernel of triton {triton.__version__}", f"install triton {' or '.join(_VERSIONS)}")()
-    from hardware.launcher.simulated.cuda.triton_kernels import grid  # noqa: PLC0415 - triton is optional
-
     return grid
 
 
