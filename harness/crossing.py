@@ -23,6 +23,9 @@ from dataclasses import dataclass, replace
 from itertools import accumulate, pairwise
 from statistics import fmean
 
+lazy import numpy as np  # --help need not wait for NumPy
+lazy from scipy.optimize import isotonic_regression  # workers and most commands need not wait for SciPy
+
 DECIDING_GROWTH = 1.25
 ROUNDING = 1e-12  # the mean of equal values may differ from them by this fraction of the initial gap
 
@@ -77,9 +80,6 @@ def read_fit_at(samples: Sequence[float], values: Sequence[float], fraction: flo
     >>> read_fit_at([0, 10, 20, 30, 40], [9, 3, 5, 1, 0], 0.5)  # 3 and 5 form a block, whose centre is at 15
     3.0
     """
-    import numpy as np  # noqa: PLC0415 - --help need not wait for NumPy
-    from scipy.optimize import isotonic_regression  # noqa: PLC0415 - workers and most commands need not wait for SciPy
-
     counts = list(accumulate(samples, max))
     fit = isotonic_regression(values, increasing=False)
     centres = [fmean(counts[start:end]) for start, end in pairwise(fit.blocks)]
@@ -88,8 +88,6 @@ def read_fit_at(samples: Sequence[float], values: Sequence[float], fraction: flo
 
 def _find_crossing_of_fit(samples: Sequence[float], gaps: Sequence[float]) -> Crossing | None:
     """Fit all these evaluations, and return the crossing of the fit, or None. The first one must miss the target."""
-    from scipy.optimize import isotonic_regression  # noqa: PLC0415 - workers and most commands need not wait for SciPy
-
     fit = isotonic_regression(gaps, increasing=False)
     if fit.x[-1] > 0:
         return None

@@ -1,7 +1,9 @@
 """The sweeper of `twinclock run -m`, and its launcher for Slurm. Hydra only finds them in the package `hydra_plugins`.
 
-Hydra imports this module at every start, so it imports heavy modules only when a sweep begins.
+Every Hydra application imports this module at its start, and reads all its globals, which would resolve lazy imports.
+So the methods import what they need.
 """
+# ruff: noqa: PLC0415
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -48,12 +50,12 @@ class TwinclockSweeper(Sweeper):
 
     def sweep(self, arguments: list[str]) -> Any:
         """Run all jobs of the sweep."""
-        from harness.commands.job_server import start_job_server  # noqa: PLC0415
-        from harness.commands.run.callbacks import Report  # noqa: PLC0415 - other Hydra applications import this file
-        from harness.commands.run.hydra_main import run_task  # noqa: PLC0415
-        from harness.commands.sweeps.cores import may_run_side_by_side  # noqa: PLC0415
-        from harness.environment.importing import import_without_collecting  # noqa: PLC0415
-        from harness.hidden_devices import are_devices_hidden, keeps_devices  # noqa: PLC0415
+        from harness.commands.job_server import start_job_server
+        from harness.commands.run.callbacks import Report
+        from harness.commands.run.hydra_main import run_task
+        from harness.commands.sweeps.cores import may_run_side_by_side
+        from harness.environment.importing import import_without_collecting
+        from harness.hidden_devices import are_devices_hidden, keeps_devices
 
         assert self.launcher is not None and self.config is not None and self.hydra_context is not None
         config = self.config
@@ -63,9 +65,9 @@ class TwinclockSweeper(Sweeper):
         if is_side_by_side:
             start_job_server()
         import_without_collecting("harness.commands.sweeps.sweep")
-        from harness.commands.run.job_launcher import JobLauncher  # noqa: PLC0415
-        from harness.commands.sweeps.saved import list_params  # noqa: PLC0415
-        from harness.commands.sweeps.sweep import sweep  # noqa: PLC0415
+        from harness.commands.run.job_launcher import JobLauncher
+        from harness.commands.sweeps.saved import list_params
+        from harness.commands.sweeps.sweep import sweep
 
         overrides = [*list_params(self._params), *arguments]
         loader = self.hydra_context.config_loader
@@ -82,7 +84,7 @@ class JournalledLauncher(Launcher):
     """
 
     def __init__(self, settings: Mapping[str, Any]) -> None:
-        from hydra_plugins.hydra_submitit_launcher.submitit_launcher import SlurmLauncher  # noqa: PLC0415 - optional
+        from hydra_plugins.hydra_submitit_launcher.submitit_launcher import SlurmLauncher
 
         self._launcher = SlurmLauncher(**settings)
 
@@ -92,6 +94,6 @@ class JournalledLauncher(Launcher):
 
     def launch(self, job_overrides: Sequence[Sequence[str]], initial_job_idx: int) -> Sequence[JobReturn]:
         """Run some jobs, and return their objectives."""
-        from harness.commands.sweeps.on_slurm import launch_trials  # noqa: PLC0415 - Hydra imports this file at every start
+        from harness.commands.sweeps.on_slurm import launch_trials
 
         return launch_trials(self._launcher, job_overrides, initial_job_idx)

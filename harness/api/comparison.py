@@ -7,7 +7,9 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+lazy import pandas as pd
+lazy import plotly.graph_objects as go
 
 from harness.api.notebook import print_once
 from harness.compare.ranking.rows import Table, tables
@@ -26,10 +28,8 @@ from harness.compare.verdict.contests import KINDS, list_races
 from harness.errors import UserError, require
 from harness.terminal.calls import advise_python_caller
 from harness.terminal.console import Terminal
-
-if TYPE_CHECKING:
-    import pandas as pd
-    import plotly.graph_objects as go
+lazy from harness.compare.plots.catalogue import drawn  # imports Plotly
+lazy from harness.compare.reports.report import html  # imports Plotly
 
 Folder = str | os.PathLike
 
@@ -115,8 +115,6 @@ class Comparison:
     @advise_python_caller()
     def figures(self) -> dict[str, go.Figure]:
         """Plotly figures by name, such as "loss_over_time". With several tables the names end in "_2" and so on."""
-        from harness.compare.plots.catalogue import drawn  # noqa: PLC0415 - imports Plotly
-
         figures = {}
         for number, table in enumerate(self._tables, start=1):
             suffix = f"_{number}" if number > 1 else ""
@@ -158,8 +156,6 @@ class Comparison:
     @advise_python_caller()
     def to_html(self) -> str:
         """Return the report of `twinclock compare --html`, one page that works offline."""
-        from harness.compare.reports.report import html  # noqa: PLC0415 - imports Plotly
-
         return html(self._runs, self._skipped, self._metrics)
 
     def show_figures(self, prefix: str = "") -> None:

@@ -22,6 +22,8 @@ from harness.settings.folders import CONF
 from harness.settings.invocation import Invocation
 from harness.settings.mistakes import MISTAKES, sentence
 from harness.terminal.calls import advise_python_caller
+lazy from harness.commands.run.start import start  # imports torch, which a typing mistake must not wait for
+lazy from harness.commands.tune.arguments import tuned_as_typed  # a run needs nothing of it
 
 
 @advise_python_caller()
@@ -40,8 +42,6 @@ def main() -> None:
     is_tuning = request.get("task") == "tuning"
     try:
         if is_tuning:
-            from harness.commands.tune.arguments import tuned_as_typed  # noqa: PLC0415 - a run needs nothing of it
-
             answer["entries"], _ = tuned_as_typed(request["arguments"])
         elif request.get("task") == "sweep":
             sys.argv[1:] = for_hydra(request["arguments"])
@@ -65,8 +65,6 @@ def _run(config: DictConfig, answer: dict[str, Any]) -> None:
         raise UserError("twinclock.run does one run: give the settings to twinclock.sweep, which runs several")
     # SIGUSR1 and SIGUSR2 act as SIGTERM here, and a Ctrl-C before the run has begun deletes the run's folder.
     with as_sigterm(), beginning(config):
-        from harness.commands.run.start import start  # noqa: PLC0415 - imports torch, which a typing mistake must not wait for
-
         try:
             start(config)
             answer["folder"] = str(Invocation.current().directory)

@@ -7,7 +7,11 @@ import sys
 from collections.abc import Sequence
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy import pandas as pd  # takes half a second
+lazy import plotly.graph_objects as go
+lazy from torch import nn
 
 from harness.api.comparison import Comparison, compare
 from harness.api.notebook import print_once
@@ -17,11 +21,7 @@ from harness.records.trust import require_built_in
 from harness.terminal.calls import advise_python_caller
 from harness.terminal.console import Terminal
 from harness.terminal.summary import show
-
-if TYPE_CHECKING:
-    import pandas as pd
-    import plotly.graph_objects as go
-    from torch import nn
+lazy from harness.api.trained import recall_secrets, trained_model  # imports torch
 
 
 def load(folder: str | Path, config_dir: str | Path | None = None, trust: bool = False) -> Result:
@@ -81,8 +81,6 @@ class Result:
         """
         if not self._is_trusted:
             require_built_in(self.config, self.folder, "pass trust=True or config_dir to twinclock.load")
-        from harness.api.trained import recall_secrets, trained_model  # noqa: PLC0415 - imports torch
-
         if self._config_dir and self._config_dir not in sys.path:
             sys.path.append(self._config_dir)
         manifest = Record(self.folder).manifest()
@@ -96,8 +94,6 @@ class Result:
 
     def to_dataframe(self) -> pd.DataFrame:
         """Return the history, with a column for each metric. `time/run_s` is virtual if the run is simulated."""
-        import pandas as pd  # noqa: PLC0415 - takes half a second
-
         return pd.DataFrame(self.history)
 
     def __fspath__(self) -> str:

@@ -23,6 +23,8 @@ from harness.api.result import Result
 from harness.environment import hash_seed
 from harness.errors import UserError, WorkerFailed, require
 from twinclock_imports.shared_names import BEGIN
+lazy from harness.api.algorithm_option import find_class, write_option  # imports torch
+lazy from harness.api.objects import as_settings  # imports torch
 
 STOP_S = 60.0  # how long an interrupted run may take to write its files
 Process = subprocess.Popen | forking.Forked
@@ -118,8 +120,6 @@ def with_objects(settings: Sequence[str], given: Mapping[str, Any], runs_dir: st
     passed = {name: value for name, value in given.items() if value is not None}
     if not passed:
         return list(settings)
-    from harness.api.objects import as_settings  # noqa: PLC0415 - imports torch
-
     rule = "must be left out with model= and dataset=, which are the problem"
     require(_find_value(settings, "problem") in (None, "custom"), "problem", rule, _find_value(settings, "problem"))
     return [*as_settings(passed, _find_objects_dir(settings, runs_dir)), *settings]
@@ -131,8 +131,6 @@ def add_algorithm(
     """Return the settings with --config-dir, and with the option of an algorithm that is given as an object."""
     if algorithm is None:
         return list(settings) if config_dir is None else [*settings, f"--config-dir={config_dir}"]
-    from harness.api.algorithm_option import find_class, write_option  # noqa: PLC0415 - imports torch
-
     name = find_class(algorithm).__name__
     names = _find_value(settings, "algorithm")  # such as "ddp", or "ddp,Mine" in a sweep
     if names and name not in re.findall(r"\w+", names):

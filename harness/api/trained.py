@@ -24,6 +24,8 @@ from harness.settings.build import build
 from harness.settings.from_environment import Key, dotted, mapped, read_again
 from harness.state.random_streams import forked_generators
 from harness.state.weights import FILE, file_in, load_weights_
+lazy from harness.settings.composing import quoted  # few models need Hydra's composition
+lazy from harness.settings.outside_hydra import composed_as_typed
 
 _OF_DATA = ("dataset", "test_dataset", "collate_fn", "test_collate_fn")
 
@@ -32,9 +34,6 @@ def recall_secrets(manifest: Mapping[str, Any], arguments: Sequence[str], config
     """Find the secrets of a run's problem in the caller's own command line, or else in the caller's YAML files."""
     if not _lacks_secret(manifest.get("config", {}).get("problem")) or not (arguments or config_dir):
         return
-    from harness.settings.composing import quoted  # noqa: PLC0415 - few models need Hydra's composition
-    from harness.settings.outside_hydra import composed_as_typed  # noqa: PLC0415
-
     option = manifest["tags"][TAGGED.index("problem")]
     with _restore_variables():  # composing hides the secrets, and this process then remembers them
         hide_arguments(map(quoted, arguments))

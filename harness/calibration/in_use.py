@@ -25,6 +25,8 @@ from harness.settings.invocation import Invocation
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
+lazy from harness.calibration.everything import calibrate_once  # takes seconds
+lazy from harness.calibration.on_demand import create_calibration, update_calibration  # few commands need the probes
 
 UPDATED = "TWINCLOCK_CALIBRATION_UPDATED"  # set once this command has tried an update; child processes inherit it
 TRANSPORT = "protocol.transport"  # the setting of hardware that names the transport in effect
@@ -65,12 +67,8 @@ def open_calibration(progress: Progress) -> None:
     if stored_calibration.is_usable():
         return
     if stored_calibration.is_named():
-        from harness.calibration.everything import calibrate_once  # noqa: PLC0415 - takes seconds
-
         calibrate_once(progress)
     else:
-        from harness.calibration.on_demand import create_calibration  # noqa: PLC0415 - few commands need the probes
-
         create_calibration(progress)
 
 
@@ -97,8 +95,6 @@ def prepare_calibration(needed: Set[str], progress: Progress) -> bool:
     is_first = not os.environ.get(UPDATED)
     if not lacking and not (is_first and _was_disturbed()):
         return False
-    from harness.calibration.on_demand import update_calibration  # noqa: PLC0415 - few commands need the probes
-
     update_calibration(needed, progress, may_replace=is_first)
     os.environ[UPDATED] = "1"
     return True

@@ -9,6 +9,7 @@ from harness.calibration.storing import lock_calibration, seats, store_calibrati
 from harness.records import stored_calibration
 from harness.records.stored_calibration import ASSUMED
 from harness.terminal.progress import Progress
+lazy from harness.calibration.everything import calibrate_parts  # takes seconds
 
 # These values and sim_cpu's memory stand in for constants that are not measured yet. No time depends much on them.
 PLACEHOLDERS = {
@@ -61,8 +62,6 @@ def update_calibration(needed: Set[str], progress: Progress, may_replace: bool) 
             stored = _make_blank()
         if lacking := needed - stored.parts:
             progress.say(f"note: the simulator first measures this machine: {parts.list_parts(lacking)}")
-            from harness.calibration.everything import calibrate_parts  # noqa: PLC0415 - takes seconds
-
             calibrate_parts(lacking, stored, progress)
 
 

@@ -16,6 +16,14 @@ from harness.environment.ending import leave
 from harness.errors import TwinclockError, require
 from harness.records import stored_calibration
 from harness.terminal.commands import typed
+lazy from hardware.real.cores.idle_cores import put_idle_cores_first
+lazy from hardware.real.cores.topology import read_topology  # imports torch, which --help must not wait for
+lazy from harness.calibration import core, memory
+lazy from harness.calibration.deadlines import Deadlines
+lazy from harness.calibration.everything import calibrate  # imports torch, which --help must not wait for
+lazy from harness.calibration.files import check_folder, write
+lazy from harness.terminal.console import Terminal
+lazy from harness.terminal.progress import Progress
 
 DESCRIPTION = """\
 Measure this machine or a cluster, so that the simulator can predict it.
@@ -59,10 +67,6 @@ def _calibrate(options: argparse.Namespace) -> int:
 
 def _calibrate_everything(output: Path | None) -> int:
     """Run the whole calibration for `hardware=sim_here`."""
-    from harness.calibration.everything import calibrate  # noqa: PLC0415 - imports torch, which --help must not wait for
-    from harness.terminal.console import Terminal  # noqa: PLC0415
-    from harness.terminal.progress import Progress  # noqa: PLC0415
-
     if output is not None:
         os.environ[stored_calibration.VARIABLE] = str(output)
     calibrate(Progress(Terminal()), _print_constant)
@@ -76,12 +80,6 @@ def _calibrate_everything(output: Path | None) -> int:
 def _calibrate_memory(output: Path, name: str) -> int:
     """Measure memory and a core, and write their device files."""
     require(name.isidentifier(), "--name", "must be a name of letters, digits and underscores", name)
-    from hardware.real.cores.idle_cores import put_idle_cores_first  # noqa: PLC0415
-    from hardware.real.cores.topology import read_topology  # noqa: PLC0415 - imports torch, which --help must not wait for
-    from harness.calibration import core, memory  # noqa: PLC0415
-    from harness.calibration.deadlines import Deadlines  # noqa: PLC0415
-    from harness.calibration.files import check_folder, write  # noqa: PLC0415
-
     check_folder(output)  # refuse a bad folder before anything is measured
     topology = put_idle_cores_first(read_topology().choose_cores().group_nodes())
     constants = list[Constant]()

@@ -3,16 +3,16 @@
 import os
 import shlex
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from hardware.real.world.world import find_world
 from harness.environment.system import leave_real_time_policy
 from harness.errors import UserError
 from harness.records.accuracy import signed
 from harness.terminal.commands import typed
-
-if TYPE_CHECKING:
-    from harness.calibration.cluster import ClusterResults
+lazy from hardware.real.world.leader import dismiss  # imports torch, which a refusal does not need
+lazy from harness.calibration.cluster import ClusterResults, assist_calibration, calibrate_cluster
+lazy from harness.terminal.console import Terminal
+lazy from harness.terminal.progress import Progress
 
 UNSTEADY = 0.1  # the rounds on an idle link agree on its bandwidth within this fraction
 FAR_OFF = 0.15  # on an idle link, the error in the case that is not fitted stays within this fraction
@@ -35,11 +35,6 @@ def run_cluster_calibration(folder: Path, name: str) -> int:
         fix = f"start it with `srun -N 2 -n 2 {typed('calibrate')} cluster`, or with torchrun on two hosts"
         raise UserError(f"cluster needs 2 ranks, one on each of two hosts, got {world.size if world else 1}: {fix}")
     leave_real_time_policy()  # hosts often have one core, on which a spinning worker would starve the other
-    from hardware.real.world.leader import dismiss  # noqa: PLC0415 - these import torch, which a refusal does not need
-    from harness.calibration.cluster import assist_calibration, calibrate_cluster  # noqa: PLC0415
-    from harness.terminal.console import Terminal  # noqa: PLC0415
-    from harness.terminal.progress import Progress  # noqa: PLC0415
-
     if world.rank > 0:
         return assist_calibration(world)
     status = 1

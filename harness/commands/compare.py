@@ -23,6 +23,9 @@ from harness.environment.whole_files import explain_unwritable, replace_text
 from harness.errors import UserError, require
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal, status_of
+lazy from harness.compare.reports import export  # imports Plotly, which the table must not wait for
+lazy from harness.compare.reports.report import html  # imports Plotly, which the table must not wait for
+lazy from harness.compare.reports.upload import upload  # imports Plotly and wandb
 
 WITH_HISTORY = ("html", "figures", "tables", "wandb")  # the outputs that read the curves
 OUTPUTS = (*WITH_HISTORY, "csv", "json", "timeline")
@@ -43,15 +46,11 @@ def write_timeline(runs: Sequence[Run], path: Path) -> None:
 
 def write_figures(runs: Sequence[Run], folder: Path, metrics: Sequence[str]) -> None:
     """Write every figure as PDF, SVG and PNG into a folder."""
-    from harness.compare.reports import export  # noqa: PLC0415 - imports Plotly, which the table must not wait for
-
     export.write_figures(runs, folder, metrics)
 
 
 def write_html(runs: Sequence[Run], path: Path, metrics: Sequence[str], skipped: Sequence[Skipped]) -> None:
     """Write the tables and figures as one file that works offline."""
-    from harness.compare.reports.report import html  # noqa: PLC0415 - imports Plotly, which the table must not wait for
-
     replace_text(path, html(runs, skipped, metrics))
 
 
@@ -164,8 +163,6 @@ def _write_outputs(arguments: Namespace, runs: Sequence[Run], skipped: Sequence[
         if option != "timeline":  # `write_timeline` prints a longer line itself
             print(f"wrote {path}")
     if runs and arguments.wandb:
-        from harness.compare.reports.upload import upload  # noqa: PLC0415 - imports Plotly and wandb, as above
-
         print(f"W&B: {upload(runs)}")
 
 

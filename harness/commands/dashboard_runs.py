@@ -21,6 +21,7 @@ from harness.records.tracking.wandb_baseline import find_baseline
 from harness.records.tracking.wandb_destination import Destination, Present
 from harness.records.tracking.wandb_offline import folders, is_in_project, list_offline
 from harness.records.tracking.wandb_revisions import Revision, revise, write_baselines
+lazy from harness.records.tracking.wandb_runs import MAX_ROWS  # imports wandb
 
 
 @dataclass(frozen=True)
@@ -121,8 +122,6 @@ def _count_rows(record: Record) -> int:
 
 def _is_lacking(present: Present, run_id: str, num_rows: int) -> bool:
     """Return whether the server lacks a run altogether, or some of its rows."""
-    from harness.records.tracking.wandb_runs import MAX_ROWS  # noqa: PLC0415 - imports wandb
-
     return run_id not in present or present[run_id] < min(num_rows, MAX_ROWS)  # W&B gets no more rows of a longer run
 
 

@@ -5,6 +5,10 @@ import sys
 from pathlib import Path
 
 from harness.errors import UserError
+lazy from harness.core.checkpoints.export import checkpoint_at, export, is_of_format_1  # imports torch
+lazy from harness.runner.checkpoint_weights import export_format_1
+lazy from harness.state.tensor_files import FILE
+lazy from harness.state.weights import file_in
 
 
 def main() -> int:
@@ -29,11 +33,6 @@ def written(source: Path, file: Path, config_dir: str | None = None) -> tuple[Pa
     Raises:
         UserError: if there is no checkpoint, or the file exists.
     """
-    from harness.core.checkpoints.export import checkpoint_at, export, is_of_format_1  # noqa: PLC0415 - imports torch
-    from harness.runner.checkpoint_weights import export_format_1  # noqa: PLC0415
-    from harness.state.tensor_files import FILE  # noqa: PLC0415
-    from harness.state.weights import file_in  # noqa: PLC0415
-
     file = file / FILE if file.is_dir() or file.suffix != ".safetensors" else file
     if (checkpoint := checkpoint_at(source) or checkpoint_at(source / "checkpoints")) is None:
         weights = file_in(source)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from harness.commands.dashboard_runs import TrackedRun, find_baselines, restore_baselines, send_jobs
 from harness.compare.ranking.references import own_id
@@ -34,9 +34,16 @@ from harness.records.tracking.wandb_revisions import Revision, revise
 from harness.settings.folders import shown
 from harness.settings.from_environment import with_tracking
 from harness.terminal.commands import typed
-
-if TYPE_CHECKING:
-    from harness.records.tracking.wandb_workspace import ShownReport, Workspace
+lazy from harness.compare.reports.upload import TABLE, describe_comparison  # imports Plotly
+lazy from harness.records.tracking import wandb_runs  # wandb takes a second to import
+lazy from harness.records.tracking.wandb_runs import contained  # imports wandb
+lazy from harness.records.tracking.wandb_workspace import (
+    ShownBaseline,
+    ShownReport,
+    ShownRun,
+    Workspace,
+    build_workspace,
+)
 
 START_TIME = re.compile(r"\d{4}-\d\d-\d\d_\d\d-\d\d-\d\d-\d{6}")  # the default name of a sweep, which no other one has
 
@@ -156,8 +163,6 @@ def _upload_or_keep(tracked: Sequence[TrackedRun], paths: Sequence[str]) -> Iter
 
 def _upload(tracked: Sequence[TrackedRun], paths: Sequence[str]) -> Iterator[str]:
     """Upload the runs, their baselines, the report and the workspace; yield lines to print."""
-    from harness.records.tracking import wandb_runs  # noqa: PLC0415 - wandb takes a second to import
-
     settings = replace(tracked[0].settings.direct_upload(), mode="online")
     with wandb_runs.uploading(settings, "the dashboard"):
         destination = wandb_runs.open_destination(settings, is_default=not any(job.is_redirected for job in tracked))
@@ -228,12 +233,9 @@ def _offer_leet(tracked: Sequence[TrackedRun], paths: Sequence[str]) -> Iterator
 def _write_report(tracked: Sequence[TrackedRun]) -> ShownReport | None:
     """Write the report's figures and table as an offline run of W&B; None if no run can be compared."""
     try:
-        from harness.records.tracking.wandb_workspace import ShownReport  # noqa: PLC0415 - imports wandb
+        import harness.records.tracking.wandb_workspace  # noqa: F401, PLC0415 - it fails here, before any work
     except ImportError as error:
         raise UserError(f"a dashboard needs wandb-workspaces ({error}): pip install 'wandb-workspaces<0.5'") from error
-    from harness.compare.reports.upload import TABLE, describe_comparison  # noqa: PLC0415 - imports Plotly
-    from harness.records.tracking.wandb_runs import contained  # noqa: PLC0415 - imports wandb
-
     runs, _ = with_readable_rows([job.run for job in tracked if job.is_compared])
     if not runs:
         return None
@@ -321,8 +323,6 @@ def _make_workspace(
     server_ids: Mapping[str, str],
 ) -> Workspace:
     """Return the W&B workspace of some runs. `server_ids` maps each uploaded baseline's id to its id on the server."""
-    from harness.records.tracking.wandb_workspace import ShownBaseline, ShownRun, build_workspace  # noqa: PLC0415
-
     with_ratios = not any(map(_has_outdated_curves, tracked))  # if False, only the report shows speedup curves
     has_one_algorithm = len({job.run.option for job in tracked}) == 1  # `option` is its name, without its settings
     jobs_by_baseline = find_baselines(tracked, server_ids)

@@ -6,15 +6,12 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import numpy as np
 
 from harness.environment.limits import free_bytes
 from harness.errors import UserError
-
-if TYPE_CHECKING:
-    from harness.data_files.columns import Columns
+lazy from harness.data_files.columns import Columns
 
 # Spellings of a missing value, in lower case.
 MISSING = frozenset({"", "?", "na", "n/a", "#n/a", "<na>", "nan", "null", "\\n"})

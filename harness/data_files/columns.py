@@ -5,9 +5,12 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import closing
 from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
+lazy import pandas as pd
+lazy from pandas import isna  # takes half a second, and workers get the parsed rows
+lazy from pandas.api.types import infer_dtype
 
 from harness.data_files.cells import TEXT, folded, listed, texts
 from harness.data_files.csv_file import read_cells
@@ -15,9 +18,6 @@ from harness.data_files.frames import is_json, read_json, read_parquet
 from harness.data_files.header import HEAD, POSITION, FirstRow, find_start, is_unnamed
 from harness.data_files.text import read_lines
 from harness.errors import UserError
-
-if TYPE_CHECKING:
-    import pandas as pd
 
 
 class Columns(NamedTuple):
@@ -112,9 +112,6 @@ def _read_csv_columns(path: Path, lines: Iterator[str], start: FirstRow, has_tit
 
 
 def _convert_frame(path: Path, frame: pd.DataFrame, counted: str) -> Columns:
-    from pandas import isna  # noqa: PLC0415 - takes half a second, and workers get the parsed rows
-    from pandas.api.types import infer_dtype  # noqa: PLC0415
-
     if frame.empty:
         raise UserError(f"{path} has no rows: export it again")
     header = texts(frame.columns.to_flat_index().to_numpy(object)).tolist()

@@ -8,6 +8,7 @@ from itertools import chain, islice
 from pathlib import Path
 
 import numpy as np
+lazy import pandas as pd  # takes half a second, and workers get the parsed rows
 
 from harness.data_files.cells import TEXT, check_room, texts
 from harness.data_files.header import BLANKS, FirstRow, tabbed
@@ -27,8 +28,6 @@ def read_cells(path: Path, lines: Iterator[str], start: FirstRow, width: int) ->
     Raises:
         UserError: if a row's length differs from the first row's, or there are no rows or too many.
     """
-    import pandas as pd  # noqa: PLC0415 - takes half a second, and workers get the parsed rows
-
     lines, separator = (map(tabbed, lines), "\t") if start.separator == BLANKS else (lines, start.separator)
     num_header_rows = 1 if start.is_header else 0
     rows = islice(_check_rows(path, lines, separator, start, width), num_header_rows, None)

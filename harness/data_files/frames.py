@@ -6,14 +6,14 @@ import re
 from collections.abc import Iterable, Sequence
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy import pandas as pd  # takes half a second, and workers get the parsed rows
+lazy from pyarrow import ArrowException, parquet
 
 from harness.data_files.cells import check_room
 from harness.data_files.unpacking import DAMAGE, PARQUET, unpacked
 from harness.errors import UserError
-
-if TYPE_CHECKING:
-    import pandas as pd
 
 _CELL_BYTES = 100  # the memory of a cell while it is a Python object
 _CHECKED_EVERY = 1 << 14  # the number of rows between two checks of free memory
@@ -33,9 +33,6 @@ def read_parquet(path: Path) -> pd.DataFrame | None:
             content = io.BytesIO(stream.read())
     except DAMAGE:  # the text reader will report the damage
         return None
-    import pandas as pd  # noqa: PLC0415 - takes half a second, and workers get the parsed rows
-    from pyarrow import ArrowException, parquet  # noqa: PLC0415
-
     try:
         shape = parquet.read_metadata(content)
         check_room(path, _CELL_BYTES * shape.num_rows * shape.num_columns)
@@ -66,8 +63,6 @@ def read_json(path: Path, head: Sequence[str], lines: Iterable[str]) -> tuple[pd
     Raises:
         UserError: if a line is not a JSON object (the message names the first), or if the file does not fit in memory.
     """
-    import pandas as pd  # noqa: PLC0415 - takes half a second, and workers get the parsed rows
-
     is_array = re.match(r"\s*\[\s*\{", "".join(head[:10]))  # an array is parsed as a whole, and JSON Lines one by one
     by_line = ((number, _parse_json(path, line, number)) for number, line in enumerate(lines, start=1) if line.strip())
     numbered_rows = enumerate(_parse_json(path, "".join(lines), first_line=1), start=1) if is_array else by_line

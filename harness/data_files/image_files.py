@@ -17,6 +17,7 @@ from typing import cast
 
 import numpy as np
 import torch
+lazy from sklearn.datasets import load_digits  # for a version that keeps the file elsewhere
 
 from harness.data_files.unpacking import DAMAGE, SUFFIXES, unpacked
 from harness.errors import UserError
@@ -64,8 +65,6 @@ def _load_digits() -> tuple[np.ndarray, np.ndarray]:
     if package and package.origin and (file := Path(package.origin).parent / _DIGITS).is_file():
         table = np.loadtxt(file, delimiter=",", dtype=np.int64)
         return table[:, :-1], table[:, -1]
-    from sklearn.datasets import load_digits  # noqa: PLC0415 - for a version that keeps the file elsewhere
-
     return load_digits(return_X_y=True)
 
 

@@ -3,13 +3,14 @@
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+lazy from numba.core import event  # numba takes long to import
+
 SENTENCE = "compiling native kernels: this can take a minute, and later runs reuse the built-in ones"
 
 
 @contextmanager
 def announced(say: Callable[[str], None]) -> Iterator[None]:
     """Call `say` once in this block, from the first thread that compiles. Kernels from numba's cache are silent."""
-    from numba.core import event  # noqa: PLC0415 - slow
 
     class Listener(event.Listener):
         """Listens to numba's compilation events."""

@@ -12,7 +12,7 @@ import torch
 from harness.environment.torch_private import tree_map
 from harness.state.batch_objects import ObjectRow, refuse_objects
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # the annotation of a field would resolve a lazy import
     from harness.problems.base import Problem
 
 

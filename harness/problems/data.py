@@ -5,7 +5,7 @@ from abc import ABC, abstractmethod
 from contextlib import nullcontext
 from dataclasses import fields, is_dataclass, replace
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, ClassVar, Self
+from typing import Any, ClassVar, Self
 
 import numpy as np
 import torch
@@ -14,9 +14,7 @@ from harness.data_files.user_names import format_user
 from harness.problems.batch import Layout
 from harness.state.random_streams import RandomStream, forked_generators
 from twinclock_imports.users_modules import is_ours
-
-if TYPE_CHECKING:
-    from harness.problems.streams.stream import Stream
+lazy from harness.problems.streams.stream import Stream
 
 INSPECTED_SAMPLES = 4096  # the most samples whose labels are inspected before a run
 

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import wraps
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 import torch
 from torch import nn
@@ -35,9 +35,7 @@ from harness.problems.on_meta import CPU, on_meta
 from harness.state.building import unwatched
 from harness.state.loss_state import use_rank_loss
 from harness.state.random_streams import forked_generators
-
-if TYPE_CHECKING:
-    from harness.problems.base import Problem
+lazy from harness.problems.base import Problem
 
 preload("torch._subclasses.schema_check_mode")  # otherwise _disable_current_modes imports it in the timed run
 

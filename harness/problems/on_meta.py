@@ -9,7 +9,7 @@ import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import torch
 from torch import nn
@@ -22,9 +22,7 @@ from harness.state.deferred.host_copy import can_be_shared, once_a_host
 from harness.state.deferred.model import OnMeta, bytes_of, deferred, recorded
 from harness.state.deferred.recording import Recording
 from twinclock_imports.users_modules import is_ours
-
-if TYPE_CHECKING:
-    from harness.problems.base import Problem
+lazy from harness.problems.base import Problem
 
 CPU = torch.device("cpu")
 META = torch.device("meta")

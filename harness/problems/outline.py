@@ -2,7 +2,7 @@
 
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import torch
 from torch import nn
@@ -18,9 +18,7 @@ from harness.problems.on_meta import CPU, all_on_meta, on_meta
 from harness.problems.structure.chain import chain_of
 from harness.state.building import unwatched
 from harness.state.parameters import Slot, layout_of
-
-if TYPE_CHECKING:
-    from harness.problems.layered import Layered
+lazy from harness.problems.layered import Layered
 
 META = torch.device("meta")
 

@@ -5,7 +5,7 @@ It does not if the user's code reaches the original through a global variable, a
 
 import warnings
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import torch
 
@@ -18,9 +18,7 @@ from harness.problems.dry_runs import isolate_dry_run
 from harness.problems.on_meta import CPU, ModelFacts, examine
 from harness.state.lazy_copies import is_ordinary
 from harness.state.model_copies import lend_originals, watch_originals
-
-if TYPE_CHECKING:
-    from harness.problems.base import Problem
+lazy from harness.problems.base import Problem
 
 Gradients = dict[str, torch.Tensor]
 

@@ -15,7 +15,7 @@ import sys
 import warnings
 from collections.abc import Callable
 from types import FrameType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import torch
 from torch import nn
@@ -23,9 +23,7 @@ from torch import nn
 from harness.errors import UserError
 from harness.problems.dry_runs import cached_on_problem, dry_run_model, get_dry_run_results, on_dry_run_device
 from harness.state.random_streams import forked_generators
-
-if TYPE_CHECKING:
-    from harness.problems.base import Problem
+lazy from harness.problems.base import Problem
 
 _TRIED = ("try_single_sample",)  # the key of that function's result among those of the dry runs
 _SPARE_LINES = 200_000  # one sample may take this many lines of Python, and ten times those of a pair

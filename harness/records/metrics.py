@@ -15,16 +15,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import pairwise
 from numbers import Real
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from harness.errors import require
 from harness.records.noise import Noise, estimate_curve_margin, estimate_margin
 from harness.records.time_scale import RECORD_AGE
 from harness.target import BASELINE_NOISE, KEYS, NOISE, NOISY, Target
-
-if TYPE_CHECKING:
-    from hardware.base import Execution, WorkerReport
-    from harness.core.contract.observation import Observation
+lazy from hardware.base import Execution, WorkerReport
+lazy from harness.core.contract.observation import Observation
 
 Row = dict[str, Any]
 Summary = dict[str, Any]

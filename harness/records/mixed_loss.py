@@ -5,10 +5,9 @@ goes on doing so when it is resumed.
 """
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from harness.problems.base import Problem
+lazy from harness.problems.base import Problem
 
 KEY = "mixed_loss"  # the key in a manifest. Its value is one of the two below, or None
 AVERAGED = "averaged"

@@ -11,6 +11,10 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Any
 
+lazy from hydra.core.override_parser.overrides_parser import OverridesParser
+lazy from hydra.core.override_parser.types import ChoiceSweep, Override, Quote, QuotedString
+lazy from hydra.errors import HydraException
+
 from harness.environment.hidden import hide
 from harness.records.canonical import digest
 
@@ -172,10 +176,6 @@ def may_have_secret(argument: str) -> bool:
 
 def _hide_override(override: str) -> str:
     # Hydra is imported only here, since readers of records need none of it otherwise.
-    from hydra.core.override_parser.overrides_parser import OverridesParser  # noqa: PLC0415
-    from hydra.core.override_parser.types import ChoiceSweep  # noqa: PLC0415
-    from hydra.errors import HydraException  # noqa: PLC0415
-
     key = override.partition("=")[0]
     try:
         value = OverridesParser.create().parse_overrides([override])[0]._value
@@ -197,8 +197,6 @@ def _hide_parsed(key: str, value: Any) -> Any:
 
 def _format_parsed(value: Any) -> str:
     """Return a value in Hydra's syntax. It gets quotes only if it needs them."""
-    from hydra.core.override_parser.types import Override, Quote, QuotedString  # noqa: PLC0415 - as above
-
     if isinstance(value, dict):
         return "{" + ",".join(f"{name}:{_format_parsed(child)}" for name, child in value.items()) + "}"
     if isinstance(value, list):

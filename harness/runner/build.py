@@ -16,6 +16,7 @@ from harness.runner.scaling import Scaling, read_collectives, read_stored_scalin
 from harness.runner.setup import Setup
 from harness.settings.from_environment import settings_from_environment, with_types
 from harness.settings.secret_settings import hide_secrets_
+lazy from harness.runner.building.measured_step import add_step, name_device  # few runs need it
 
 
 @remember_interrupts()
@@ -63,8 +64,6 @@ def _find_scaling(setup: Setup) -> Scaling:
         return Scaling()
     rule = "must be simulated, such as sim_dgx, to be scaled by the settings measured.*"
     require(setup.hardware.kind == "simulated", "hardware", rule, setup.choices["hardware"])
-    from harness.runner.building.measured_step import add_step, name_device  # noqa: PLC0415 - few runs need it
-
     stored = read_stored_scaling(measured, setup.invocation)
     if stored is not None and stored.device in ("", name_device(setup)):  # a factor holds for one device
         return stored

@@ -15,6 +15,8 @@ from harness.records.own_steps import OwnStep, parse_steps
 from harness.records.record import Record
 from harness.rules import Component, Positive
 from harness.settings.invocation import Invocation
+lazy from hardware.simulated.network.measured import Timings  # real runs need no simulator
+lazy from hardware.simulated.network.nccl_tests import read_timings  # real runs need no simulator
 
 _MOST_IN_A_HOST = 16  # a simulated "host" with more GPUs is an NVLink rack, in which nccl-tests sees many hosts
 
@@ -76,8 +78,6 @@ class Scaling:
             hardware = replace(hardware, compute_factor=self.compute_factor)
         if not self.timings:
             return hardware
-        from hardware.simulated.network.measured import Timings  # noqa: PLC0415 - real runs need no simulator
-
         library = hardware.protocol.library
         require(library == "nccl", "measured.collectives", "needs hardware with NCCL, such as sim_dgx", library)
         per_host = getattr(hardware.network, "devices_per_host", 1)
@@ -115,8 +115,6 @@ def read_collectives(measured: Measurements, num_hosts: int) -> Scaling:
     """Return the scaling by the measured collectives alone, for a run on this many hosts."""
     if not measured.collectives:
         return Scaling(asdict(measured))
-    from hardware.simulated.network.nccl_tests import read_timings  # noqa: PLC0415 - real runs need no simulator
-
     timings = read_timings(Path(measured.collectives).expanduser())
     kinds = ", ".join(dict.fromkeys(timing.kind for timing in timings))
     counts = ", ".join(map(str, sorted({timing.num_ranks for timing in timings})))

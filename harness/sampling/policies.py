@@ -17,7 +17,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from typing import TYPE_CHECKING, Annotated, ClassVar, Literal, override
+from typing import Annotated, ClassVar, Literal, override
 
 import numpy as np
 import torch
@@ -25,9 +25,7 @@ import torch
 from harness.errors import require
 from harness.rules import Component, Why
 from harness.sampling.order import LONG_EPOCH
-
-if TYPE_CHECKING:
-    from harness.problems.base import Problem
+lazy from harness.problems.base import Problem
 
 Unpermuted = Annotated[Literal["index", "storage"], Why("permuting would copy all rows for every worker")]
 

@@ -28,6 +28,8 @@ from harness.errors import UnknownSetting, UserError, require
 from harness.rules import annotated_in, check, hints_of
 from harness.settings.folders import found
 from twinclock_imports.users_modules import NameClash
+lazy from algorithms.parts.optimizers import torch_optimizers, torch_schedulers  # not for `--help`
+lazy from harness.state.seeded_imports import seed_import  # imports torch
 
 RECIPE_OPTIMIZER = "problem.recipe.optimizer_settings"  # it is built as an algorithm's optimizer is
 
@@ -62,8 +64,6 @@ def torch_part(name: str, arguments: Mapping[str, Any]) -> tuple[type, dict[str,
     Args:
         name: the algorithm's field, such as "optimizer".
     """
-    from algorithms.parts.optimizers import torch_optimizers, torch_schedulers  # noqa: PLC0415 - not for `--help`
-
     target = str(arguments.get("_target_"))
     if name == "schedule":
         return torch_schedulers.TorchSchedule, torch_schedulers.settings_of(target, arguments)
@@ -218,8 +218,6 @@ def seed_users_import(module: str) -> AbstractContextManager[None]:
     """Return the context in which a module is imported. For a user's module, the random generators are seeded."""
     if not reads.is_users(module):
         return nullcontext()
-    from harness.state.seeded_imports import seed_import  # noqa: PLC0415 - imports torch
-
     return seed_import(module)
 
 

@@ -9,6 +9,7 @@ from omegaconf import DictConfig, OmegaConf
 from harness.errors import UserError, require
 from harness.problems.base import Problem
 from harness.settings.build import build, target_class
+lazy from harness.problems.without_values import without_values  # torch's flop counter loads slowly
 
 
 def built_problem(node: DictConfig) -> Any:
@@ -20,8 +21,6 @@ def built_problem(node: DictConfig) -> Any:
     problem = build(OmegaConf.create({key: value for key, value in settings.items() if key != "fake"}), "problem")
     if not (node.fake and isinstance(problem, Problem)) or problem.is_fake:
         return problem
-    from harness.problems.without_values import without_values  # noqa: PLC0415 - torch's flop counter loads slowly
-
     return without_values(problem)
 
 

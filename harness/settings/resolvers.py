@@ -11,6 +11,7 @@ from harness.settings.defaults import written
 from harness.settings.hydra_cache import list_deciding_settings, list_read_files
 from harness.settings.users_files import list_values
 from harness.settings.varied import job_folder
+lazy from harness.records import stored_calibration  # other settings need nothing of it
 
 PER_WORKER = "${per_worker:"
 MINIBATCH = "problem.minibatch_size"
@@ -104,9 +105,7 @@ def calibrated(name: str, default: Any = None) -> Any:
     Raises:
         UserError: if this machine has not been calibrated. A run of `hardware=sim_here` calibrates it first.
     """
-    from harness.records.stored_calibration import value  # noqa: PLC0415 - other settings need nothing of it
-
-    return value(name, default)
+    return stored_calibration.value(name, default)
 
 
 def register() -> None:

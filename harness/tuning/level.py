@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from statistics import median_low
 
 import numpy as np
+lazy from scipy.optimize import isotonic_regression  # most commands need not wait for SciPy
 
 from harness.errors import UserError
 from harness.target import LOSS, Target
@@ -86,8 +87,6 @@ def read_halfway(samples: Sequence[float], values: Sequence[float], rises: bool)
     >>> read_halfway([0, 10, 20, 30, 40], [9.0, 4.0, 1.0, 3.0, 1.0], rises=False)
     2.0
     """
-    from scipy.optimize import isotonic_regression  # noqa: PLC0415 - most commands need not wait for SciPy
-
     fit = isotonic_regression(values, increasing=rises)
     return float(np.interp(samples[-1] / 2, samples, fit.x))
 

@@ -13,6 +13,12 @@ from harness.errors import UserError, require
 from harness.settings.mistakes import MISTAKES, sentence
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal, status_of
+lazy from harness.commands.fidelity import errors, measuring  # imports torch, unlike --help
+lazy from harness.commands.fidelity.gpus.command import check_gpus  # imports torch
+lazy from harness.compare.reading import runs
+lazy from harness.compare.text import table
+lazy from harness.records import accuracy  # imports torch
+lazy from harness.terminal.progress import Progress
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -31,19 +37,11 @@ def main(arguments: Sequence[str]) -> int:
 def _check_gpus(settings: Sequence[str], suite: str, timeout_s: float) -> int:
     require(suite == "quick", "--suite", "must be left out with hardware=gpus, which has one set of cases", suite)
     require(timeout_s > 0, "--timeout", "must be > 0", timeout_s)
-    from harness.commands.fidelity.gpus.command import check_gpus  # noqa: PLC0415 - imports torch
-
     return check_gpus(settings, timeout_s)
 
 
 def _run_suite(suite: Suite, begin_s: float) -> None:
     """Measure a suite, print its tables and errors, and store the errors of its predictions."""
-    from harness.commands.fidelity import errors, measuring  # noqa: PLC0415 - imports torch, unlike --help
-    from harness.compare.reading import runs  # noqa: PLC0415
-    from harness.compare.text import table  # noqa: PLC0415
-    from harness.records import accuracy  # noqa: PLC0415 - these import torch, which --help must not wait for
-    from harness.terminal.progress import Progress  # noqa: PLC0415
-
     console = Terminal()
     folder = Path("runs", "fidelity", f"{datetime.now():%Y-%m-%d_%H-%M-%S}")
     results = measuring.measure(suite, folder, Progress(console), begin_s)

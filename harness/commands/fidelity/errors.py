@@ -12,7 +12,7 @@ from harness.calibration.constant import middle_half
 from harness.records.accuracy import AGREES, signed
 from harness.records.metrics import Summary
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # the annotation of a field would resolve a lazy import
     from harness.commands.fidelity.suites import SuiteCase
 
 EPOCH = "perf/time_per_epoch_s"

@@ -20,7 +20,8 @@ def main(arguments: Sequence[str]) -> int:
     try:
         runs = launches(arguments)
         require_linux("the launcher", "run it in a Linux container or virtual machine")
-        from harness.commands.launch.launch import launch_all  # noqa: PLC0415 - imports torch, which --help must not wait for
+        # This imports torch after --help, but before the block below imports numba and handles SIGTERM.
+        from harness.commands.launch.launch import launch_all  # noqa: PLC0415
 
         with terminable(), announced(lambda words: print(f"note: {words}", file=sys.stderr)):
             launch_all(runs)

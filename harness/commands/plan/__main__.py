@@ -16,6 +16,9 @@ from harness.environment.whole_files import explain_unwritable, replace_text
 from harness.errors import require
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal, status_of
+lazy from harness.commands.plan import answer, question, search  # `--help` does without torch
+lazy from harness.commands.plan.page import page  # plotly takes a second
+lazy from harness.terminal.progress import Progress
 
 MOST_SAMPLES = 2**20  # the largest global batch
 _EPILOG = """Settings are those of `twinclock run`; the defaults are hardware=sim_dgx and algorithm=megatron,
@@ -70,9 +73,6 @@ def main() -> int:
     console = Terminal()
     start_job_server()
     import_without_collecting("harness.commands.plan.answer")
-    from harness.commands.plan import answer, question, search  # noqa: PLC0415 - `--help` does without torch
-    from harness.terminal.progress import Progress  # noqa: PLC0415
-
     query = question.asked(options.settings, options.global_batch, options.micro_batch, options.config_dir)
     rule = f"must be left out, since the samples of problem={query.setup.choices['problem']} are not tokens"
     if options.tokens is not None:
@@ -86,8 +86,6 @@ def main() -> int:
     if options.json:
         _write(options.json, lambda: json.dumps(reply.entries(), indent=1) + "\n")
     if options.html:
-        from harness.commands.plan.page import page  # noqa: PLC0415 - plotly takes a second
-
         _write(options.html, lambda: page(reply))
         console.say(f"wrote {options.html}")
     return int(not outcome.fitting)

@@ -20,6 +20,8 @@ from harness.settings.arguments import is_override, of_hydra
 from harness.settings.folder_names import list_named_settings
 from harness.settings.mistakes import MISTAKES, say, sentence
 from harness.settings.varied import parsed, varying
+lazy from harness.commands.sweeps import ending, journal, objective  # slow imports, unlike --help
+lazy from harness.runner.building.folder_name import name_folder_  # slow imports, unlike --help
 
 
 class Report(Callback):
@@ -54,8 +56,6 @@ class Report(Callback):
         if self.owns_process:
             hide_devices_from_runs([], lambda _: config)
         if list_named_settings(config, "hydra.run.dir"):
-            from harness.runner.building.folder_name import name_folder_  # noqa: PLC0415 - slow imports, unlike --help
-
             with suppress(Exception):  # the run builds the same components, and reports the error
                 name_folder_(config, "hydra.run.dir")
 
@@ -107,8 +107,6 @@ class Report(Callback):
 
     def on_multirun_end(self, config: DictConfig, **kwargs: Any) -> None:
         """Print the comparison of the runs, and how many finished."""
-        from harness.commands.sweeps import ending, journal, objective  # noqa: PLC0415 - slow imports, unlike --help
-
         Report.sweep_folder = Path(config.hydra.sweep.dir).absolute()
         Report.failed = ending.conclude(Path(config.hydra.sweep.dir))
         has_finished_jobs = len(journal.read(Report.sweep_folder)) > Report.failed

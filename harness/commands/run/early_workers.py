@@ -14,6 +14,7 @@ from hardware.real.workers.early_server import note_early_server
 from harness.environment.limits import allow_files_for, count_usable_cores
 from harness.records import stored_calibration
 from harness.settings.invocation import Invocation
+lazy from harness.commands.job_server import start_job_server, wait_for_job_server  # slow for --help
 
 TIMER = "harness.calibration.step_slices"  # the module of the algorithm that a twin's workers run
 FORKING_HARDWARE = ("RealMachine", "Gpus", "LinkedHosts")
@@ -32,8 +33,6 @@ def start_workers_early(config: DictConfig) -> Iterator[None]:
     if not modules:
         yield
         return
-    from harness.commands.job_server import start_job_server, wait_for_job_server  # noqa: PLC0415 - slow for --help
-
     num_workers = _read_settings(config, "hardware").get("num_workers")
     allow_files_for(num_workers if isinstance(num_workers, int) else count_usable_cores())  # workers inherit the limit
     start_job_server(modules)

@@ -33,6 +33,10 @@ from harness.settings.invocation import Invocation
 from harness.settings.mistakes import MISTAKES, say, sentence
 from harness.settings.outside_hydra import composed_as_typed
 from harness.settings.secret_settings import require_secrets
+lazy from hardware.real.world.leader import dismiss  # imports torch, which --help must not wait for
+lazy from hardware.real.world.world_store import store_of  # imports torch, unlike --help
+lazy from harness.commands.run.following import following  # imports torch, unlike --help
+lazy from harness.commands.run.start import start  # imports torch, which --help must not wait for
 
 
 def command_line(main: Callable[[], None]) -> None:
@@ -87,8 +91,6 @@ def _run_leader(world: World, main: Callable[[], None]) -> int:
         else:
             status = _run_hydra(partial(_open_store_and_run, world, main))
     finally:
-        from hardware.real.world.leader import dismiss  # noqa: PLC0415 - imports torch, which --help must not wait for
-
         dismiss(world, status)
     return status
 
@@ -97,8 +99,6 @@ def _open_store_and_run(world: World, main: Callable[[], None]) -> None:
     """Open the store, then run `main`, so that the other ranks keep waiting however long rank 0 prepares."""
     if world.hosts_store and world.size > 1:
         import_without_collecting("hardware.real.world.world_store")
-        from hardware.real.world.world_store import store_of  # noqa: PLC0415 - imports torch, unlike --help
-
         store_of(world)
     main()
 
@@ -110,8 +110,6 @@ def _run_follower(world: World) -> int:
             sys.argv[1:] = continued(arguments, says=False)  # expands resume=, and changes to that run's directory
             require_secrets(sys.argv[1:])
         import_without_collecting("harness.commands.run.following")
-        from harness.commands.run.following import following  # noqa: PLC0415 - imports torch, unlike --help
-
         return following(world, sys.argv[1:])
     except KeyboardInterrupt:  # Ctrl-C came before this rank had set its signal handlers
         return 130
@@ -192,8 +190,6 @@ def _has_no_reader(pipe: int) -> bool:
 def run_task(config: DictConfig) -> float:
     """Do the run or the job that Hydra has composed, and return its objective. Any process can import this function."""
     with beginning(config):
-        from harness.commands.run.start import start  # noqa: PLC0415 - imports torch, which --help must not wait for
-
         return start(config)
 
 

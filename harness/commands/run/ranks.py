@@ -12,6 +12,8 @@ from hardware.real.world.world import assume_world
 from harness.commands.sweeps.launchers import find_tasks_world
 from harness.commands.sweeps.objective import get_worst_objective
 from harness.settings.invocation import Invocation
+lazy from hardware.real.world import follower, leader, world_store  # other runs need no world
+lazy from harness.commands.run.following import build_program
 
 
 def run_as_rank(config: DictConfig, run: Callable[[], float]) -> float:
@@ -22,9 +24,6 @@ def run_as_rank(config: DictConfig, run: Callable[[], float]) -> float:
     if "torchrun" not in str(config.hardware.get("_target_")).lower():  # only that hardware trains on several tasks
         with assume_world(replace(world, size=1)):  # the run is told that its task is the only one
             return run() if world.rank == 0 else get_worst_objective()
-    from hardware.real.world import follower, leader, world_store  # noqa: PLC0415 - other runs need no world
-    from harness.commands.run.following import build_program  # noqa: PLC0415
-
     objective = get_worst_objective()  # the other ranks have no result, and return this placeholder
     with assume_world(world):
         if world.rank > 0:

@@ -19,6 +19,7 @@ from harness.settings.invocation import Invocation
 from harness.settings.outside_hydra import composed_as_typed, name_stored_problem
 from harness.settings.saved_command import SavedCommand
 from harness.settings.secret_settings import take_secrets
+lazy from harness.records.record import Record  # only a resume needs it
 
 
 def continued(arguments: Sequence[str], says: bool = True) -> list[str]:
@@ -86,8 +87,6 @@ def _name_problem_of_fixed_folder(arguments: Sequence[str]) -> list[str]:
 
 
 def _read_manifest(directory: Path) -> dict[str, Any]:
-    from harness.records.record import Record  # noqa: PLC0415 - only a resume needs it
-
     return Record(directory).manifest()
 
 

@@ -12,6 +12,8 @@ from harness.settings.folders import shown
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal, status_of
 from harness.terminal.summary import show, show_lines
+lazy from harness.commands.launch.summary import show as show_script  # imports torch
+lazy from harness.commands.show.sweep import show_sweep  # imports Hydra and the comparison
 
 
 def show_run(folder: Path) -> int:
@@ -38,8 +40,6 @@ def show_run(folder: Path) -> int:
         lines = [("status", status), *list_progress(record), ("files", shown(folder))]
         show_lines(console, summary.get("run/name", folder.name), lines)
     elif "script" in manifest.get("config", {}):
-        from harness.commands.launch.summary import show as show_script  # noqa: PLC0415 - imports torch
-
         show_script(console, summary, "", shown(folder), "")
     else:
         show(console, summary.get("run/name", folder.name), summary, shown(folder), "")
@@ -55,8 +55,6 @@ def main() -> int:
     if folder is None:
         raise UserError(f"runs/ has no run or sweep: name the folder of one, as in {typed('show')} other/sweeps/NAME")
     if (folder / "sweep.json").is_file():
-        from harness.commands.show.sweep import show_sweep  # noqa: PLC0415 - imports Hydra and the comparison
-
         show_sweep(folder)
         return 0
     return show_run(folder)

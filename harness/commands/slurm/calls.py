@@ -6,6 +6,8 @@ from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
+lazy from submitit.core.utils import UncompletedJobError  # an optional package
+
 from harness.commands.slurm import states
 from harness.commands.slurm.submitting import TIME_LIMIT, QueueFull, defer_signals, handle_signal, submit
 from harness.environment.interrupts import interrupt
@@ -67,8 +69,6 @@ def _collect_results(waiting: dict[int, Any]) -> Iterator[tuple[int, Any]]:
 
 def _call(function: Callable[[], Any]) -> Any:
     """Call a function inside its job on Slurm. Our errors are returned instead of raised."""
-    from submitit.core.utils import UncompletedJobError  # noqa: PLC0415 - an optional package
-
     signal.signal(signal.SIGTERM, interrupt)  # submitit would ignore scancel until Slurm kills the job
     try:
         with as_sigterm():

@@ -9,6 +9,8 @@ from contextlib import contextmanager, nullcontext, redirect_stderr
 from io import StringIO
 from typing import Any
 
+lazy import submitit  # an optional package
+
 from hardware.real.control.signals import deferred
 from hardware.real.machine import RealMachine
 from harness.calibration.in_use import is_twin
@@ -78,8 +80,6 @@ def submit(settings: Mapping[str, Any], tasks: Sequence[Callable[[], Any]], afte
 
 
 def _submit_array(settings: dict[str, Any], tasks: Sequence[Callable[[], Any]]) -> list[Any]:
-    import submitit  # noqa: PLC0415 - an optional package
-
     del settings[HAS_LOST_GPUS]
     # These variables would override the fitted flags, so they are hidden from sbatch. The job's script sets them again,
     # since the job of a baseline reads from them how many GPUs its run has.

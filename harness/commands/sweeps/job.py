@@ -32,6 +32,8 @@ from harness.settings.mistakes import MISTAKES, say, sentence
 from harness.settings.varied import label, parsed
 from harness.target import BLEW_UP, Target, is_rough
 from harness.terminal.summary import seconds, written
+lazy from harness.commands.sweeps.baseline_jobs import run_and_join  # only jobs on Slurm need it
+lazy from harness.commands.sweeps.taped_job import TapedJob  # other jobs need no tapes
 
 
 def run_job(config: DictConfig, key: str, raises: bool = False, as_rank: Callable[[Callable], float] = call) -> float:
@@ -79,14 +81,10 @@ def _run_or_reuse(config: DictConfig, screen: Console | None) -> tuple[Summary, 
     """Return a job's summary, and the number of the job whose training it has reused; None if it has trained itself."""
     number = _get_number(Invocation.current().hydra)
     if Invocation.current().part == RUN_PART:  # another job trains this run's baselines
-        from harness.commands.sweeps.baseline_jobs import run_and_join  # noqa: PLC0415 - only jobs on Slurm need it
-
         return run_and_join(config), None
     waiting = begin_job(number)  # None unless this job shares its training with others
     if waiting is None:
         return run_config(config, screen), None
-    from harness.commands.sweeps.taped_job import TapedJob  # noqa: PLC0415 - other jobs need no tapes
-
     job = TapedJob(number, waiting)
     summary = run_config(config, screen, train=job.train)
     return summary, job.trained_by

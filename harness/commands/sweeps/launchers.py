@@ -3,6 +3,8 @@
 import os
 from typing import Any
 
+lazy from submitit import JobEnvironment  # an optional package
+
 from hardware.real.world.world import FIRST_PORT, PORTS, SUBMITIT, World, plan_world
 from harness.errors import require
 
@@ -31,8 +33,6 @@ def find_tasks_world(hydra: Any) -> World | None:
     """Return the world of the job that this process is a task of; None unless submitit has started it."""
     if not hydra.launcher._target_.startswith(_PLUGIN):
         return None
-    from submitit import JobEnvironment  # noqa: PLC0415 - an optional package
-
     task = JobEnvironment()
     return World(
         launcher=SUBMITIT,

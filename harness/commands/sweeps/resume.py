@@ -21,6 +21,7 @@ from harness.settings.saved_command import SavedCommand
 from harness.settings.secret_settings import has_settings, take_secrets
 from harness.terminal.calls import choose_wording
 from harness.terminal.commands import typed
+lazy from harness.commands.sweeps.probe import Probe  # imports torch
 
 FILE = SWEEP_FILE
 
@@ -163,8 +164,6 @@ def _filter_extended(sweeps: Sequence[SavedSweep], arguments: Sequence[str]) -> 
             continue
         if probe is None:
             import_without_collecting("harness.commands.sweeps.probe")
-            from harness.commands.sweeps.probe import Probe  # noqa: PLC0415 - imports torch
-
             probe = Probe()
         if probe.extends(saved, [*arguments, *_list_resume_overrides(saved.directory)]):
             yield saved

@@ -14,6 +14,9 @@ from typing import Any, override
 from hydra._internal.callbacks import Callbacks
 from hydra.core.singleton import Singleton
 from omegaconf import DictConfig
+lazy from submitit import JobEnvironment  # an optional package
+lazy from submitit.core.utils import UncompletedJobError  # an optional package
+lazy from submitit.helpers import DelayedSubmission  # an optional package
 
 from harness.calibration.in_use import share_calibration
 from harness.commands.slurm.submitting import TIME_LIMIT
@@ -58,8 +61,6 @@ class Task(ABC):
 
     def __call__(self) -> None:
         """Do the work. An error is recorded, and raised again so that Slurm starts no job that needs this one."""
-        from submitit.core.utils import UncompletedJobError  # noqa: PLC0415 - an optional package
-
         signal.signal(signal.SIGTERM, interrupt)  # submitit would ignore scancel until Slurm kills the job
         self._start_s = time.monotonic()
         try:
@@ -77,8 +78,6 @@ class Task(ABC):
 
     def checkpoint(self) -> Any:
         """Return what submitit runs again after a preemption or a time limit."""
-        from submitit.helpers import DelayedSubmission  # noqa: PLC0415 - an optional package
-
         return DelayedSubmission(self)
 
     @abstractmethod
@@ -89,8 +88,6 @@ class Task(ABC):
         return launcher([*job.for_launcher(), *overrides], "hydra.sweep.dir", job.number, "", self._hydra_state)
 
     def _record_end(self, status: Status, result: str) -> None:
-        from submitit import JobEnvironment  # noqa: PLC0415 - an optional package
-
         task = JobEnvironment()
         if task.global_rank == 0:
             entry = replace(self._entry, status=status, result=scrubbed(result), job_id=task.job_id)

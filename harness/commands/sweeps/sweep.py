@@ -33,6 +33,7 @@ from harness.runner.resume.lock import lock_folder
 from harness.settings.folders import shown
 from harness.settings.varied import parsed, settings_of
 from harness.terminal.console import Terminal
+lazy from harness.commands.sweeps.on_slurm import SlurmSweep  # other sweeps need none of it
 
 
 def sweep(
@@ -175,8 +176,6 @@ def _launch_jobs(
     train_once = shared_training.read_setting(config)
     keys = shared_training.group_jobs(trainings, train_once)  # by number, for the jobs that share a training
     if is_slurm(config.hydra):
-        from harness.commands.sweeps.on_slurm import SlurmSweep  # noqa: PLC0415 - other sweeps need none of it
-
         with _suggest_resume(directory), offer_tape_folder(directory, keys):
             SlurmSweep(config, launcher).run(jobs, left, at_once)
         return []

@@ -23,6 +23,7 @@ from harness.settings.users_files import list_values
 from harness.settings.varied import expand_values, parsed, settings_of
 from harness.terminal.calls import choose_wording
 from harness.terminal.commands import typed
+lazy from harness.commands.sweeps.objective import DEFAULT, check_direction  # only searches need it
 
 _SPEED_SETTINGS = ("n_jobs", "max_batch_size", "train_once")  # these settings of our sweeper change no job's result
 _LAUNCHER = "hydra.launcher._target_"
@@ -57,11 +58,10 @@ def check_sweeper_settings(arguments: Sequence[str]) -> None:
         for combination in itertools.product(*groups_to_split.values()):
             lines.append(choose_wording(f"{typed('run')} {shlex.join([*common, *combination])}", "sweep", combination))
         raise UserError("\n  ".join(lines))
-    if direction := sweep.hydra.sweeper.get("direction"):
-        from harness.commands.sweeps.objective import DEFAULT, check_direction  # noqa: PLC0415 - only searches need it
-
-        if sweep.get("objective", DEFAULT) != DEFAULT:  # else a swept option may set it, and each job checks its own
-            check_direction(sweep, direction)
+    direction = sweep.hydra.sweeper.get("direction")
+    # A swept option may replace the default objective, and then each job checks its own.
+    if direction and sweep.get("objective", DEFAULT) != DEFAULT:
+        check_direction(sweep, direction)
 
 
 def _find_ignored_setting(arguments: Sequence[str], in_effect: Mapping[str, Any], typed_keys: Container[str]) -> str:

@@ -11,6 +11,10 @@ from harness.environment.sizes import MOST_SEEDS, PROCESSES, check_on_cores
 from harness.errors import require
 from harness.records.secret_values import hide_arguments, may_have_secret
 from harness.terminal.commands import typed
+lazy from harness.commands.tune.command import tune  # imports torch, unlike --help
+lazy from harness.compare.reports.export import find_browser  # imports Plotly, unlike --help
+lazy from harness.settings.composing import quoted  # imports Hydra, unlike --help
+lazy from harness.settings.secret_settings import require_secrets
 
 _EPILOG = """Settings are those of `twinclock run`, and each combination of their comma-separated values is tuned.
 resume=FOLDER or resume=last continues a tuning that was interrupted. hydra/launcher=NAME runs the
@@ -51,8 +55,6 @@ def _check_figures(folder: Path) -> None:
     existing = next(path for path in (folder, *folder.absolute().parents) if path.exists())
     is_free = existing.is_dir() and os.access(existing, os.W_OK)
     require(is_free, "--figures", "must name a folder that can be written", str(folder))
-    from harness.compare.reports.export import find_browser  # noqa: PLC0415 - imports Plotly, unlike --help
-
     find_browser()
 
 
@@ -61,9 +63,6 @@ def tuned_as_typed(typed_arguments: list[str]) -> tuple[list[dict[str, Any]], bo
     arguments, folder = continued(_hide_typed_secrets(typed_arguments))
     options = parsed(arguments)
     import_without_collecting("harness.commands.tune.command")
-    from harness.commands.tune.command import tune  # noqa: PLC0415 - imports torch, unlike --help
-    from harness.settings.secret_settings import require_secrets  # noqa: PLC0415
-
     require_secrets(arguments)
     return tune(options, arguments, folder)
 
@@ -72,6 +71,4 @@ def _hide_typed_secrets(arguments: list[str]) -> list[str]:
     """Return the arguments without secrets. Those that have none stay as typed, without further quotes."""
     if not any(map(may_have_secret, arguments)):
         return arguments
-    from harness.settings.composing import quoted  # noqa: PLC0415 - imports Hydra, unlike --help
-
     return [hide_arguments([quoted(word)])[0] if may_have_secret(word) else word for word in arguments]

@@ -53,6 +53,9 @@ from harness.terminal.commands import select_slurm_overrides, typed
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 from harness.tuning.trials import RATE, Result, Search, Trial, driven, together
+lazy from harness.commands.tune.page import figures, page, write_figures  # plotly takes a second
+lazy from harness.compare.reports.upload import as_key
+lazy from harness.records.tracking.wandb_runs import upload_comparison  # wandb takes 0.5 s to import
 
 RESULTS = "results.json"
 REPORT = "report.html"
@@ -269,8 +272,6 @@ def _write_results(
     answers: Sequence[Answered], entries: list[Entry], folder: Path | None, options: Namespace, console: Terminal
 ) -> None:
     """Write the JSON, the report and the figures, and upload them to W&B. `folder` is None if no files are kept."""
-    from harness.commands.tune.page import page, write_figures  # noqa: PLC0415 - plotly takes a second
-
     _save(options.json, to_json(entries, indent=1) + "\n")
     html = page(answers, folder) if folder or options.html else ""
     _save(options.html, html)
@@ -307,10 +308,6 @@ def _describe_scaling(scaling: ScalingRows) -> dict[str, Any]:
 
 def _upload(tracking: WandB, answers: Sequence[Answered], settings: Sequence[str]) -> str:
     """Make one run on W&B with the figures as panels, and the numbers of each row as columns."""
-    from harness.commands.tune.page import figures  # noqa: PLC0415
-    from harness.compare.reports.upload import as_key  # noqa: PLC0415
-    from harness.records.tracking.wandb_runs import upload_comparison  # noqa: PLC0415 - wandb takes 0.5 s to import
-
     drawn = dict[str, Any]()
     summary = dict[str, Any]()
     for contest, fits in answers:

@@ -12,6 +12,9 @@ from harness.records.migrations import formats
 from harness.records.migrations.tunings import TUNES_BATCH, migrate_tuning_
 from harness.records.places import places_entry
 from harness.settings.folders import CONF, TUNING_FILE, folders
+lazy from harness.settings.arguments import list_changed_overrides  # imports Hydra, unlike --help
+lazy from harness.settings.saved_command import SavedCommand
+lazy from harness.settings.secret_settings import take_secrets
 
 MAY_CHANGE = ("runs_dir=", "hydra/", "hydra.")  # the overrides that may be added to `resume=`
 
@@ -66,10 +69,6 @@ def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:
     resumes = [argument for argument in arguments if argument.startswith("resume=")]
     if not resumes:
         return list(arguments), None
-    from harness.settings.arguments import list_changed_overrides  # noqa: PLC0415 - imports Hydra, unlike --help
-    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415
-    from harness.settings.secret_settings import take_secrets  # noqa: PLC0415
-
     rest = [argument for argument in arguments if argument not in resumes]
     name = resumes[-1].removeprefix("resume=")
     runs_dirs = [word.removeprefix("runs_dir=") for word in rest if word.startswith("runs_dir=")]

@@ -15,7 +15,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
+
+lazy import pandas as pd
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.reading.frames import CLOCK, RUN, SEED, group_rows, tabulate_settings
@@ -23,9 +25,6 @@ from harness.compare.reading.labels import drop_unit, format_value, labelled, sh
 from harness.compare.reading.roles import get_default_role
 from harness.compare.reading.run import CHANGES, METHOD, REPETITION
 from harness.compare.reading.settings import COLUMNS, HOSTS, UNSET, VERSIONS, WORKERS, list_swept_settings
-
-if TYPE_CHECKING:
-    import pandas as pd
 
 ALWAYS_FOLLOWING = ("budget.", "target.resolution", "measured.")  # prefixes of settings that only follow the factors
 # An algorithm may change these conditions itself, as when its server takes a worker's core, and yet keep its rivals.

@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from functools import cache
 from typing import Any
 
+lazy import yaml  # most comparisons have one clock, and need not wait for it
+
 from harness.compare.reading.run import Run
 from harness.records.canonical import digest, find_class_name
 from harness.settings.folders import CONF
@@ -81,8 +83,6 @@ def _get_float32_rate(compute: Mapping[str, Any]) -> Any:
 @cache
 def _read_data_sheet_rates() -> set[float]:
     """Return the float32 flop/s of the built-in processors. A measured rate is none of these round numbers."""
-    import yaml  # noqa: PLC0415 - most comparisons have one clock, and need not wait for it
-
     rates = set()
     for file in (CONF / "hardware" / "compute").glob("*.yaml"):
         rate = _get_float32_rate(yaml.safe_load(file.read_text(encoding="utf-8")))

@@ -12,15 +12,14 @@ keys of `summary.json` follow in the table of runs, and those of `history.jsonl`
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy import pandas as pd  # takes half a second, and the jobs of a sweep import this module too
 
 from harness.compare.reading.options import name_options
 from harness.compare.reading.roles import list_varied_settings
 from harness.compare.reading.run import Run
 from harness.compare.reading.settings import UNSET, WORKERS
-
-if TYPE_CHECKING:
-    import pandas as pd
 
 RUN = "run"
 CLOCK = "clock"  # "real" or "simulated"
@@ -78,8 +77,6 @@ def group_rows(frame: pd.DataFrame, columns: Sequence[str]) -> list[list[int]]:
 
 def make_frame(data: Any, dtype: Any = None) -> pd.DataFrame:
     """Return a DataFrame of rows or columns."""
-    import pandas as pd  # noqa: PLC0415 - takes half a second, and the jobs of a sweep import this module too
-
     return pd.DataFrame(data, dtype=dtype)
 
 

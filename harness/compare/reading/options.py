@@ -5,6 +5,8 @@ from functools import cache
 from itertools import product
 from typing import Any
 
+lazy import yaml  # few comparisons need it
+
 from harness.compare.reading.labels import format_label, in_brackets, shorten_setting, split_settings
 from harness.compare.reading.run import Run
 from harness.compare.reading.settings import ClassName, list_swept_settings
@@ -99,8 +101,6 @@ def _find_built_in_option(setting: str, run: Run) -> str:
 @cache
 def _list_options(setting: str) -> Mapping[str, Mapping[str, Mapping[str, bool]]]:
     """Return {class: {option: its boolean settings}} for the YAML files in `conf/` that may fill a setting."""
-    import yaml  # noqa: PLC0415 - few comparisons need it
-
     files = list(CONF.glob(f"{setting.replace('.', '/')}/*.yaml"))
     if not files and setting.startswith("algorithm."):  # `algorithm.outer`, say, takes an option of another folder
         files = list(CONF.glob("algorithm/*/*.yaml"))

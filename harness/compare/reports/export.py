@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 import plotly.graph_objects as go
+lazy from choreographer.browsers import BrowserFailedError  # it comes with Kaleido
 
 from harness.compare.plots.captions import get_doubts
 from harness.compare.plots.catalogue import WINNERS, Plot, choose_overview, drawn, overview
@@ -18,6 +19,7 @@ from harness.environment.whole_files import replace_text, replace_whole
 from harness.errors import UserError
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
+lazy from harness.compare.reports.browser import open_browser  # imports Kaleido, which is optional
 
 SCALE = 3  # PNG pixels per pixel of the figure: about 300 dpi in a column of a paper
 
@@ -93,7 +95,7 @@ def find_browser() -> str:
         UserError: if Kaleido or a browser is missing.
     """
     try:
-        import kaleido  # noqa: F401, PLC0415 - an optional dependency
+        import kaleido  # noqa: F401, PLC0415 - this tests whether it is installed
         from choreographer.browsers import Chromium  # noqa: PLC0415 - it comes with Kaleido
     except ImportError as error:
         raise UserError("figures in files need Kaleido: pip install kaleido") from error
@@ -112,10 +114,6 @@ def save(figures: Mapping[Path, go.Figure]) -> None:
         UserError: if Kaleido or a browser is missing.
     """
     browser = find_browser()  # check first, since a failed Kaleido leaves threads behind
-    from choreographer.browsers import BrowserFailedError  # noqa: PLC0415 - it comes with Kaleido
-
-    from harness.compare.reports.browser import open_browser  # noqa: PLC0415 - imports Kaleido, which is optional
-
     progress = Progress(Terminal()).phase("figures", len(figures), of="files", rate="")
     try:
         with progress as update, open_browser(browser) as render:

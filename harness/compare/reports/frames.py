@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+lazy import pandas as pd
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.ranking.rows import Table, tables
@@ -17,9 +18,6 @@ from harness.compare.verdict.contests import KINDS, Contest, hold_contests
 from harness.compare.verdict.judge import WON
 from harness.compare.verdict.more_seeds import plan_more_seeds
 from harness.environment.whole_files import replace_whole
-
-if TYPE_CHECKING:
-    import pandas as pd
 
 METHOD_COLUMNS = ("winner", "leader", "runner_up", "tied", "stopped_early", "won_by")
 

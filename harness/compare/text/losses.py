@@ -13,6 +13,7 @@ from harness.compare.grouping.quantities import quantity, value
 from harness.compare.ranking.lines import Line
 from harness.compare.text.partners import workers
 from harness.compare.text.sentences import factor
+lazy from harness.compare.ranking.laws import amdahl  # imports NumPy, which most comparisons do not need
 
 NOTABLE = 1.2  # a loss up to this factor is not worth naming
 ALSO = 1.5  # the second largest loss is named from this factor on
@@ -148,8 +149,6 @@ def _describe_law(lines: Sequence[Line]) -> str:
             rate_by_workers[line.cell.num_workers] = line.cell.num_workers * pace.throughput
     if len(rate_by_workers) < FITTED:
         return ""
-    from harness.compare.ranking.laws import amdahl  # noqa: PLC0415 - imports NumPy, which most comparisons do not need
-
     counts = list(rate_by_workers)
     rates = list(rate_by_workers.values())
     law = amdahl(counts, rates)  # its `contention` is the serial fraction of the work

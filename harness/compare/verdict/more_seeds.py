@@ -19,6 +19,8 @@ from harness.compare.verdict.durations import read_durations_s
 from harness.compare.verdict.repeating import command, find_sweep_folders
 from harness.settings.folders import SWEEP_FILE, shown
 from harness.terminal.commands import typed
+lazy from harness.settings.arguments import is_override, of_hydra  # imports Hydra
+lazy from harness.settings.saved_command import SavedCommand
 
 LISTED = 10  # more seeds than this are written as `range(n)`, if they count up from 0
 MOST_COMMANDS = 3  # without a sweep to extend, each cell needs its own command; for more cells, none is given
@@ -106,9 +108,6 @@ def _list_open_cells(contests: Sequence[Contest]) -> list[Cell]:
 
 def _extend_sweep(folder: Path, runs: Sequence[Run], num_seeds: int) -> MoreSeeds:
     """Return the command that resumes a sweep with more seeds for the settings of `runs`; empty if it saved none."""
-    from harness.settings.arguments import is_override, of_hydra  # noqa: PLC0415 - imports Hydra
-    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415
-
     saved = SavedCommand.read(folder, SWEEP_FILE)
     if saved is None or not saved.arguments:
         return MoreSeeds()

@@ -6,12 +6,16 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+lazy import yaml  # few comparisons need it
+
 from harness.compare.grouping.cells import Cell
 from harness.compare.reading.run import Run
 from harness.errors import UserError
 from harness.settings.folders import SWEEP_FILE
 from harness.terminal.calls import choose_wording, reword_commands
 from harness.terminal.commands import name_launcher, select_slurm_overrides, typed
+lazy from harness.settings.nesting import check_yaml
+lazy from harness.settings.saved_command import SavedCommand  # imports Hydra
 
 DROPPED = ("seed", "sweep", "replay", "resume", "tracking.id")  # settings that belong to the earlier run or its sweep
 OF_ONE_SWEEP = ("resume", "hydra.sweep.dir", "hydra.sweeper.only_like")  # a new sweep must not repeat these
@@ -61,8 +65,6 @@ def take_compared_target(arguments: Sequence[str], runs: Sequence[Run]) -> list[
 
 def list_sweep_commands(runs: Sequence[Run]) -> list[str]:
     """Return the command of each sweep to which some runs belong, quoted for a shell."""
-    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415 - imports Hydra
-
     commands = []
     for folder in find_sweep_folders(runs):
         with suppress(UserError, OSError):  # a report is still useful without its command
@@ -76,8 +78,6 @@ def list_sweep_commands(runs: Sequence[Run]) -> list[str]:
 
 def repeat_sweep(runs: Sequence[Run], settings: Sequence[str] = ()) -> str:
     """Return the command that starts the sweep of some runs anew, with overrides; "" unless they have one sweep."""
-    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415 - imports Hydra
-
     folders = find_sweep_folders(runs)
     is_one_sweep = len(folders) == 1 and all(run.directory.absolute().is_relative_to(folders[0]) for run in runs)
     saved = SavedCommand.read(folders[0], SWEEP_FILE) if is_one_sweep else None
@@ -95,8 +95,6 @@ def repeat_with_twin(real_runs: Sequence[Run], twin: str) -> str:
 
     For a run outside a sweep, this is the command of its twin, or "" if it has recorded none.
     """
-    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415 - imports Hydra
-
     first = real_runs[0]
     folders = find_sweep_folders([first])
     saved = SavedCommand.read(folders[0], SWEEP_FILE) if folders else None
@@ -162,10 +160,6 @@ def _find_command(cell: Cell) -> tuple[list[str], Path] | None:
 
 def read_hydra_command(run: Run) -> tuple[list[str], Path]:
     """Return Hydra's copy of a run's arguments, which is empty if it was not kept, and the run's working folder."""
-    import yaml  # noqa: PLC0415 - few comparisons need it
-
-    from harness.settings.nesting import check_yaml  # noqa: PLC0415
-
     try:
         file = run.directory / ".hydra" / "hydra.yaml"
         text = file.read_text(encoding="utf-8")

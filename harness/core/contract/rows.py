@@ -5,7 +5,7 @@ A kernel stores the rows that it trains on. A `Share` is the range of the data s
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 import torch
@@ -13,9 +13,7 @@ import torch
 from harness.kernels.base import Kernel
 from harness.sampling.order import Order
 from harness.sampling.policies import Share
-
-if TYPE_CHECKING:
-    from harness.core.contract.place import Place
+lazy from harness.core.contract.place import Place
 
 
 @dataclass(frozen=True)

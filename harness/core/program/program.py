@@ -27,7 +27,7 @@ from harness.problems.streams.part import Division
 from harness.sampling.policies import DataPolicy
 from harness.state.random_streams import RankStreams, forked_generators
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # the annotation of a field would resolve a lazy import
     from algorithms.base import Algorithm
 
 

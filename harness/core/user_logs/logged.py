@@ -89,7 +89,7 @@ class _EvaluationReceiver(Receiver):
 
     @override
     def prepare(self) -> None:
-        from harness.core.user_logs import wandb_media  # noqa: PLC0415 - imports wandb, which most runs never need
+        from harness.core.user_logs import wandb_media  # noqa: PLC0415 - imports wandb now, and not on the clock
 
         if self._run is None:
             self._run = wandb_media.FolderRun(self._folder, self._samples)

@@ -1,13 +1,11 @@
 """Records what a user's code passes to `wandb` while a rank trains: in its algorithm, loss, model or optimizer."""
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, override
+from typing import Any, override
 
 from harness.core.measuring.measures import USERS_SUMMARY, Conclusion
 from harness.environment.wandb_calls.receivers import SUMMARY, Receiver
-
-if TYPE_CHECKING:
-    from harness.core.worker import Worker
+lazy from harness.core.worker import Worker
 
 
 class RankReceiver(Receiver):

@@ -136,7 +136,7 @@ class WandB(Tracking):
     def _follow_init(self) -> WandB:
         """Return these settings with the names that `wandb init` has saved. As in W&B, a variable overrules them."""
         try:
-            from harness.records.tracking.wandb_runs import read_saved_settings  # noqa: PLC0415 - imports wandb
+            from harness.records.tracking.wandb_runs import read_saved_settings  # noqa: PLC0415 - wandb may be broken
         except ImportError:
             return self  # the code that needs the server reports this
         saved = read_saved_settings()
@@ -185,7 +185,7 @@ class WandB(Tracking):
         if self.mode == "offline" and not is_on_gpus(info):  # only W&B's service can chart the use of GPUs
             return BaselineTracker(OfflineTracker(self, info), self, info, started)
         try:
-            from harness.records.tracking.wandb_tracker import RunTracker  # noqa: PLC0415 - wandb takes 0.5 s to import
+            from harness.records.tracking.wandb_tracker import RunTracker  # noqa: PLC0415 - wandb may be broken
         except ImportError as error:
             logger.warning("W&B could not be imported, the run goes on without it: %s", error)
             return _Silent()

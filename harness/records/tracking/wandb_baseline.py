@@ -14,7 +14,7 @@ from dataclasses import fields, replace
 from datetime import datetime, timedelta
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any, override
+from typing import Any, override
 
 from harness.environment.claims import claim
 from harness.environment.working_directory import typed_in
@@ -38,9 +38,7 @@ from harness.records.tracking.wandb_offline import (
     unsent,
 )
 from harness.target import Target, in_order
-
-if TYPE_CHECKING:
-    from harness.records.tracking import WandB
+lazy from harness.records.tracking import WandB
 
 logger = logging.getLogger(__name__)
 

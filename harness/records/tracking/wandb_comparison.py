@@ -18,11 +18,11 @@ from harness.records.manifest import find_working_git
 from harness.records.tracking import wandb_log
 from harness.records.tracking.wandb_content import shorten_name
 from harness.records.tracking.wandb_offline import folders, name_folder
+lazy from harness.core.user_logs import wandb_media  # imports wandb
+lazy from harness.records.tracking import WandB
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # the annotation of a field would resolve a lazy import
     from plotly.graph_objects import Figure
-
-    from harness.records.tracking import WandB
 
 # `wandb leet` opens on the folder with the latest time in its name, and cannot draw a comparison's figures.
 FOLDER_TIME = datetime(2000, 1, 1)
@@ -71,8 +71,6 @@ def write_comparison(settings: WandB, comparison: ComparisonRun) -> tuple[str, P
 
 def _write_run(settings: WandB, comparison: ComparisonRun, folder: Path) -> str:
     """Write the files of the run into a new folder, and return the run's id."""
-    from harness.core.user_logs import wandb_media  # noqa: PLC0415 - imports wandb
-
     (folder / "files").mkdir(parents=True)
     media = wandb_media.FolderRun(folder / "files")
     tables = {key: wandb_media.make_table(rows) for key, rows in comparison.tables.items()}

@@ -1,16 +1,14 @@
 """What Weights & Biases gets of a run, online and offline: its names, the axes of its charts, its rows and summary."""
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from harness.core.user_logs.logged import read_logged
 from harness.records.canonical import digest, plain
 from harness.records.manifest import LABEL, RunInfo
 from harness.records.metrics import Row, Summary
 from harness.records.speedup_curves import PREFIX as AGAINST_BASELINE
-
-if TYPE_CHECKING:
-    from harness.records.tracking import WandB
+lazy from harness.records.tracking import WandB
 
 MAX_NAME = 128  # W&B's limit on the characters of the name of a run or a group
 MAX_TAG = 64  # W&B's limit on the characters of a tag

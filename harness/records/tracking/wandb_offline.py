@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, override
+from typing import Any, override
 
 from harness.core.user_logs.logged import copy_logged_files
 from harness.environment.working_directory import typed_in
@@ -34,9 +34,7 @@ from harness.records.tracking.wandb_content import (
     run_fields,
     running_summary,
 )
-
-if TYPE_CHECKING:
-    from harness.records.tracking import WandB
+lazy from harness.records.tracking import WandB
 
 logger = logging.getLogger(__name__)
 

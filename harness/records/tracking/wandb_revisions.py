@@ -27,6 +27,7 @@ from harness.records.tracking.wandb_baseline import add_points, find_baseline, r
 from harness.records.tracking.wandb_content import COMPARED_UP_TO, Axes
 from harness.records.tracking.wandb_offline import OfflineRun, folders, mark_latest, unsent
 from harness.records.tracking.wandb_sync import sync_folders
+lazy from harness.records.tracking import wandb_runs, wandb_tracker  # wandb takes a second to import
 
 
 @dataclass(frozen=True)
@@ -124,8 +125,6 @@ def write_baselines(revisions: Sequence[Revision]) -> list[Path]:
 
 def _write_online(revisions: Sequence[Revision], done: set[str], baselines: Sequence[Path]) -> None:
     """Write revisions through one W&B service, and add their ids to `done`. Then upload the folders of baselines."""
-    from harness.records.tracking import wandb_runs, wandb_tracker  # noqa: PLC0415 - wandb takes a second to import
-
     with wandb_runs.uploading(revisions[0].settings, "the new summaries"):
         for revision in revisions:
             earlier = folders(revision.settings, revision.id)

@@ -15,8 +15,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import quote
+
+lazy from plotly.graph_objects import Figure
 
 from harness.environment.hidden import scrubbed
 from harness.environment.patching import patch
@@ -27,11 +29,7 @@ from harness.records.tracking.wandb_comparison import ComparisonRun, write_compa
 from harness.records.tracking.wandb_destination import Destination, Present
 from harness.records.tracking.wandb_offline import LATEST, describe_offline, mark_latest, unsent
 from harness.records.tracking.wandb_sync import GIVEN_UP, read_log
-
-if TYPE_CHECKING:
-    from plotly.graph_objects import Figure
-
-    from harness.records.tracking import WandB
+lazy from harness.records.tracking import WandB
 
 logger = logging.getLogger(__name__)
 
@@ -248,7 +246,7 @@ def _explain_wait(timeout_s: float) -> Iterator[None]:
 def _require_key() -> None:
     """Raise a UserError if there is no API key, since wandb would prompt for one."""
     try:
-        from wandb.sdk.lib.wbauth import authenticate_session  # noqa: PLC0415 - private, and needed only online
+        from wandb.sdk.lib.wbauth import authenticate_session  # noqa: PLC0415 - private, so it may be missing
     except ImportError:
         return  # this version of wandb checks the key when the run starts
     host = wandb.setup().settings.base_url

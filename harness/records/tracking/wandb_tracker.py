@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, override
+from typing import Any, override
 
 from harness.core.user_logs.logged import copy_logged_files
 from harness.errors import UserError
@@ -35,9 +35,7 @@ from harness.records.tracking.wandb_content import (
 from harness.records.tracking.wandb_offline import OfflineRun, folders
 from harness.records.tracking.wandb_runs import contained, reason
 from harness.records.tracking.wandb_sync import sync_folders
-
-if TYPE_CHECKING:
-    from harness.records.tracking import WandB
+lazy from harness.records.tracking import WandB
 
 logger = logging.getLogger(__name__)
 

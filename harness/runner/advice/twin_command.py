@@ -26,6 +26,7 @@ from harness.settings.arguments import is_override
 from harness.settings.folders import shown
 from harness.settings.outside_hydra import composed_as_typed
 from harness.terminal.commands import typed
+lazy from hardware.simulated.machine import Simulated  # most real runs need no simulator
 
 # The twin repeats all overrides of the real run except these.
 LEFT_OUT = re.compile(rf"[+~]*({'|'.join([*EARLIER_RUN, 'hardware', 'tracking[.]id'])})\b")
@@ -143,8 +144,6 @@ def _undo_files(setup: Setup, arguments: list[str]) -> list[str]:
     config = composed_as_typed(arguments) if has_files else None
     if config is None:
         return []
-    from hardware.simulated.machine import Simulated  # noqa: PLC0415 - most real runs need no simulator
-
     simulated_keys = {"_target_", *(field.name for field in fields(Simulated))}
     deleted = [f"~hardware.{name}" for name in config.hardware if name not in simulated_keys]
     return [*deleted, "hydra.mode=RUN"] if config.hydra.mode == RunMode.MULTIRUN else deleted

@@ -20,6 +20,7 @@ from harness.runner.setup import Setup
 from harness.sampling.splits import ByUser, check_users
 from harness.settings.build import build
 from harness.settings.defaults import Defaults
+lazy from hardware.simulated.network.topologies import Switch  # most real runs need no simulator
 
 CLIENTS = "algorithm.num_clients"
 NAMES_USERS = "algorithm.availability.names_users"
@@ -139,8 +140,6 @@ def _has_only_cores(hardware: Hardware) -> bool:
     network = hardware.known_settings.network
     if network is None:
         return True
-    from hardware.simulated.network.topologies import Switch  # noqa: PLC0415 - most real runs need no simulator
-
     return type(network) is Switch
 
 

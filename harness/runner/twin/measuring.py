@@ -18,6 +18,8 @@ from harness.records.own_steps import OwnStep, add_shared_steps, are_steps_share
 from harness.runner.baselines.setups import FOUND, keep_one_worker, make_baseline
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
+lazy from harness.calibration.storing import lock_calibration  # only twins need these
+lazy from harness.runner.twin.timing import time_steps
 
 
 def add_own_steps(setup: Setup, progress: Progress) -> Setup:
@@ -78,9 +80,6 @@ def _time_new_steps(setups: Sequence[Setup], progress: Progress) -> list[OwnStep
     Raises:
         TwinclockError: if a step fails, or its model is too large to be held by every core.
     """
-    from harness.calibration.storing import lock_calibration  # noqa: PLC0415 - only twins need these
-    from harness.runner.twin.timing import time_steps  # noqa: PLC0415
-
     if any(setup.algorithm.splits_model and setup.problem.is_large for setup in setups):
         raise UserError("each core would hold the whole of a large model")
     shared = read_shared_steps()  # checked before locking, so that a job with nothing to time never waits

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import torch
 from torch import nn
@@ -27,9 +27,7 @@ from harness.problems.users.custom.first_batch import try_first_batch
 from harness.problems.users.custom.random_test_set import find_test_randomness
 from harness.state.batch_objects import unwrap_row
 from harness.state.fingerprints import take_fingerprint
-
-if TYPE_CHECKING:
-    from harness.problems.users.custom.supervised import Supervised
+lazy from harness.problems.users.custom.supervised import Supervised
 
 _REPEATED = 32  # a test stream has begun again if this many samples after its length are repetitions
 EVALUATION_BYTES = 2**24  # a batch of evaluation grows until its forward pass allocates this much

@@ -5,7 +5,7 @@ import warnings
 from collections.abc import Iterable
 from contextlib import ExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import torch
 
@@ -17,9 +17,7 @@ from harness.problems.named.targets import reported
 from harness.problems.users.custom.own_loss import OWN, own_loss
 from harness.state.batch_objects import unwrap_row
 from harness.state.building import unwatched
-
-if TYPE_CHECKING:
-    from harness.problems.users.custom.supervised import Supervised
+lazy from harness.problems.users.custom.supervised import Supervised
 
 
 @cached_on_problem

@@ -9,7 +9,7 @@ import warnings
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import torch
 
@@ -25,9 +25,7 @@ from harness.state.batch_objects import find_tensors, unwrap_row
 from harness.state.fingerprints import take_fingerprint
 from harness.state.lazy_copies import is_ordinary
 from harness.state.random_streams import GeneratorStates, forked_generators
-
-if TYPE_CHECKING:
-    from harness.problems.users.custom.supervised import Supervised
+lazy from harness.problems.users.custom.supervised import Supervised
 
 _SAMPLES = 4  # the size of the batch that is tried; its samples are spread evenly over the test set
 _STACKED = 64  # this many samples are stacked at a time, to test that they have one shape

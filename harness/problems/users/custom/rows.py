@@ -7,7 +7,7 @@ model and the loss expect. A batch that is nested in another way than the first 
 import ast
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import torch
 
@@ -16,9 +16,7 @@ from harness.problems.dry_runs import cached_on_problem
 from harness.problems.evaluation.classes import subset
 from harness.state.batch_objects import has_own_nesting, unwrap_row
 from harness.state.random_streams import forked_generators
-
-if TYPE_CHECKING:
-    from harness.problems.users.custom.supervised import Supervised
+lazy from harness.problems.users.custom.supervised import Supervised
 
 _PROBED = 64  # the number of samples whose shapes are compared
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 from torch.utils.data import TensorDataset
@@ -15,9 +15,7 @@ from harness.problems.users.custom.own_loss import OWN
 from harness.state.batch_objects import is_batch_object
 from harness.state.building import unwatched
 from harness.state.random_streams import forked_generators
-
-if TYPE_CHECKING:
-    from harness.problems.users.custom.supervised import Supervised
+lazy from harness.problems.users.custom.supervised import Supervised
 
 _FIELD = "problem.user"
 _PROBED = 32  # the number of samples on which a function is tried

@@ -24,9 +24,9 @@ from harness.errors import UserError, require
 from harness.problems.users.huggingface.bad_lines import naming_bad_lines
 from harness.problems.users.huggingface.libraries import library, loading
 from harness.problems.users.huggingface.tokenizer import beginning_of, load_tokenizer
+lazy from harness.problems.users.huggingface.causal_lm import CausalLM
 
-if TYPE_CHECKING:
-    from harness.problems.users.huggingface.causal_lm import CausalLM
+if TYPE_CHECKING:  # the annotation of a field would resolve a lazy import
     from harness.problems.users.huggingface.streaming import StreamedTokens
 
 _ALWAYS_TOKENIZED = 2**16  # a text this short is tokenized whole, so its test set ignores problem.max_samples

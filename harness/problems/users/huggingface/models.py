@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from functools import cached_property
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import torch
 from torch import nn
@@ -28,9 +28,7 @@ from harness.problems.users.huggingface.libraries import library, loading, quiet
 from harness.state.adapters import CONFIG, merge_adapters_
 from harness.state.deferred.recording import NotRecorded
 from harness.state.pretrained import base_of
-
-if TYPE_CHECKING:
-    from harness.problems.users.huggingface.causal_lm import CausalLM
+lazy from harness.problems.users.huggingface.causal_lm import CausalLM
 
 _NAME_A_MODEL = "name a causal language model on the Hugging Face Hub, its folder or its config.json"
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, override
+from typing import Any, override
 
 import numpy as np
 import torch.distributed as dist
@@ -23,9 +23,7 @@ from harness.problems.streams.stream import Stream
 from harness.problems.users.huggingface.bad_lines import naming_bad_lines
 from harness.problems.users.huggingface.corpus import Corpus, CorpusReader, Windows, load_split
 from harness.problems.users.huggingface.libraries import loading
-
-if TYPE_CHECKING:
-    from harness.problems.users.huggingface.causal_lm import CausalLM
+lazy from harness.problems.users.huggingface.causal_lm import CausalLM
 
 _SHARDS_OF_RANK = 16  # a set that `save_to_disk` has written is cut for up to this many loaders of each worker
 

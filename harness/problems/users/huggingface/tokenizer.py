@@ -2,14 +2,12 @@
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from harness.errors import UserError
 from harness.problems.users.huggingface.libraries import library, loading, quiet
 from harness.state.pretrained import has_vocabulary
-
-if TYPE_CHECKING:
-    from harness.problems.users.huggingface.causal_lm import CausalLM
+lazy from harness.problems.users.huggingface.causal_lm import CausalLM
 
 
 def load_tokenizer(problem: CausalLM) -> Any:

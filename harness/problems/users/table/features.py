@@ -14,7 +14,7 @@ import re
 from collections.abc import Sequence
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from unicodedata import normalize
 
 import numpy as np
@@ -26,9 +26,7 @@ from harness.data_files.user_names import name_user
 from harness.environment.limits import free_bytes
 from harness.errors import UserError
 from harness.problems.users.table.reading import TableRows, has_quantities, read
-
-if TYPE_CHECKING:
-    from harness.problems.users.table.problem import Table
+lazy from harness.problems.users.table.problem import Table
 
 _MOST_CLASSES = 20  # an integer label with more distinct values is a regression target
 _MOST_CATEGORIES = 1000

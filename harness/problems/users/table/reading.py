@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 
@@ -11,9 +11,7 @@ from harness.data_files.cells import FEW, listed, number, numeric_columns
 from harness.data_files.columns import Columns, read_columns
 from harness.data_files.units import common_unit, quantity, without_unit
 from harness.errors import UserError
-
-if TYPE_CHECKING:
-    from harness.problems.users.table.problem import Table
+lazy from harness.problems.users.table.problem import Table
 
 _NUMERALS = frozenset("0123456789.,+-eE%")  # most columns have no other characters, and so no unit
 

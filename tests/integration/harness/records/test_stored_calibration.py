@@ -67,7 +67,7 @@ def machine(cache, monkeypatch):
 
     layout = dict(zip(stored_calibration.LAYOUT, (1, 4, 4), strict=True))
     monkeypatch.setattr(stored_calibration, "read_layout", lambda: layout)
-    monkeypatch.setattr(everything, "calibrate_parts", measure)
+    monkeypatch.setattr(on_demand, "calibrate_parts", measure)
     monkeypatch.setattr(other_programs, "measure_lost_frac", lambda machine: 0.5 * found.is_busy)
     monkeypatch.setattr(run, "add_own_steps", lambda setup, progress: setup)
     monkeypatch.setattr(stored_calibration, "find_default_transport", lambda: found.transport)

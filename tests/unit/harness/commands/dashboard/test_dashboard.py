@@ -196,8 +196,8 @@ def test_an_interrupt_during_the_report_says_that_the_jobs_are_kept(tmp_path, mo
 
 def test_a_failure_to_draw_does_not_fail_a_sweep(tmp_path, capsys, monkeypatch):
     sweep = write_sweep(tmp_path, {0.1: [2]}, tracked(tmp_path))
-    for name in ("harness.compare.reports.report", "harness.records.tracking.wandb_workspace"):
-        monkeypatch.setitem(sys.modules, name, None)
+    monkeypatch.setattr("harness.commands.compare.html", lambda *arguments: 1 / 0)
+    monkeypatch.setitem(sys.modules, "harness.records.tracking.wandb_workspace", None)
     assert conclude(sweep) == 0
     said = capsys.readouterr().out
     assert "note: the report could not be written" in said and "note: there is no workspace" in said

@@ -10,7 +10,6 @@ from types import SimpleNamespace
 import pytest
 from hydra.utils import get_class
 
-from harness.commands import job_server
 from harness.commands.run import early_workers, hydra_main
 from harness.commands.run.early_workers import PROBLEMS_WITH_KERNELS, TIMER, may_time_step, start_workers_early
 from harness.environment.interrupts import interrupt
@@ -30,8 +29,8 @@ def events(monkeypatch):
     monkeypatch.delenv(stored_calibration.VARIABLE)
     monkeypatch.setattr(early_workers, "count_usable_cores", lambda: 2)
     monkeypatch.setattr(Invocation, "current", lambda: SimpleNamespace(has_own_directory=True, is_job=False))
-    monkeypatch.setattr(job_server, "start_job_server", calls.append)
-    monkeypatch.setattr(job_server, "wait_for_job_server", lambda: calls.append("wait"))
+    monkeypatch.setattr(early_workers, "start_job_server", calls.append)
+    monkeypatch.setattr(early_workers, "wait_for_job_server", lambda: calls.append("wait"))
     return calls
 
 
