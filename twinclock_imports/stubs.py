@@ -16,8 +16,7 @@ INTERNAL = "twinclock._internal"
 def write_stubs(root: Path, folder: Path) -> None:
     """Write the stubs for the source in `root` into a new folder."""
     tree = ast.parse((root / "twinclock.py").read_bytes())
-    (for_types,) = (node for node in tree.body if isinstance(node, ast.If))  # the block `if TYPE_CHECKING:`
-    imports = [node for node in for_types.body if isinstance(node, ast.ImportFrom)]
+    imports = [node for node in tree.body if isinstance(node, ast.ImportFrom) and getattr(node, "is_lazy", False)]
     names = sorted(alias.asname or alias.name for node in imports for alias in node.names)
     tree.body = [tree.body[0], *imports, *ast.parse(f"__all__ = {names}").body]  # the first statement is the docstring
 
@@ -25,6 +24,7 @@ def write_stubs(root: Path, folder: Path) -> None:
     while pending:
         stub, tree = pending.popitem()
         needed = list(_redirect_imports(tree, root))
+        _drop_lazy_keywords(tree)
         stub.parent.mkdir(parents=True, exist_ok=True)
         stub.write_text(ast.unparse(tree) + "\n", encoding="utf-8")
         for source in needed:
@@ -79,6 +79,13 @@ def _redirect_imports(tree: ast.Module, root: Path) -> Iterator[Path]:
             if sources := [source for module in modules for source in _find_source(module, root)]:
                 node.module = f"{INTERNAL}.{node.module}"
                 yield from sources
+
+
+def _drop_lazy_keywords(tree: ast.Module) -> None:
+    """Make a module's lazy imports ordinary ones. They mean the same in a stub, and not every editor reads `lazy`."""
+    for node in tree.body:
+        if isinstance(node, ast.Import | ast.ImportFrom):
+            node.is_lazy = False
 
 
 def _find_source(module: str, root: Path) -> list[Path]:

@@ -90,6 +90,14 @@ def test_a_module_in_both_the_users_package_and_ours_is_refused_in_a_script(tmp_
     assert f"NameClash: {tmp_path}/harness/errors.py and a module of Twinclock" in said and "my_harness" in said
 
 
+def test_a_public_name_is_never_taken_from_a_users_module_that_was_imported_first(tmp_path):
+    """`lazy from algorithms.base import Algorithm` binds the name at once if such a module has been imported."""
+    code = "import algorithms.base, twinclock; print(twinclock.require.__name__); twinclock.Algorithm"
+    said = script(tmp_path, {"algorithms/base.py": "class Algorithm: pass"}, code)
+    assert f"NameClash: {tmp_path}/algorithms/base.py and a module of Twinclock" in said
+    assert script(tmp_path, {}, code.rpartition(";")[0]) == ["require"]  # the other packages' names still work
+
+
 @pytest.mark.slow(except_for=["files4-algorithms.Net-cpu"])
 @pytest.mark.parametrize(
     ("files", "model", "hardware"),

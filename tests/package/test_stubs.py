@@ -41,7 +41,7 @@ def test_every_public_name_has_its_docstring(stubs):
 
 def test_the_stubs_find_all_that_they_import_of_twinclock_among_themselves(stubs):
     for node in (node for tree in stubs.values() for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)):
-        assert node.module.partition(".")[0] not in ("algorithms", "hardware", "harness")
+        assert node.module.partition(".")[0] not in ("algorithms", "hardware", "harness") and not node.is_lazy
         for alias in node.names if node.module.startswith("twinclock") else ():
             defined = (find_definition(stubs, node.module, name) for name in (alias.name, "__getattr__"))
             assert f"{node.module}.{alias.name}" in stubs or any(defined), alias.name
