@@ -55,6 +55,18 @@ class Lstm(nn.Module):
         return self.cells(inputs)[0]
 
 
+class MixedLstm(Lstm):
+    """Under autocast, the LSTM gets inputs of 16 bits and has weights of 32."""
+
+    def __init__(self, dropout):
+        super().__init__(dropout)
+        self.project = nn.Linear(WIDTH, WIDTH)
+
+    def forward(self, inputs):
+        with torch.autocast(inputs.device.type, torch.bfloat16):
+            return super().forward(self.project(inputs)).float()
+
+
 class CellLoop(nn.Module):
     def __init__(self, dropout):
         super().__init__()

@@ -39,6 +39,15 @@ _thread = threading.local()  # its attribute `charger` is the `Charger` of the c
 
 
 @dataclass(frozen=True)
+class _Modes:
+    """The settings of the calling thread on which the operators of a call depend."""
+
+    has_gradients: bool
+    has_autocast: bool
+    autocast_dtype: torch.dtype
+
+
+@dataclass(frozen=True)
 class _Recording:
     """The charges and the strides that a call has on the CPU.
 
@@ -110,15 +119,15 @@ class Charger:
         return (first, *others) if others else first
 
     def _get_or_record(self, operator: Any, args: tuple, kwargs: dict[str, Any]) -> _Recording:
-        has_gradients = torch.is_grad_enabled()
+        modes = _Modes(torch.is_grad_enabled(), torch.is_autocast_enabled("cuda"), torch.get_autocast_dtype("cuda"))
         is_recomputing = torch._C._current_graph_task_id() != -1
-        key = id(self._roofline), operator, has_gradients, is_recomputing, _describe_argument(args), *kwargs.items()
+        key = id(self._roofline), operator, modes, is_recomputing, _describe_argument(args), *kwargs.items()
         if key not in self._recordings:
             if len(self._recordings) == KEPT_CALLS:
                 self._recordings.clear()
             roofline = _launch_as_in_backward(self._roofline) if is_recomputing else self._roofline
             with ThreadPoolExecutor(1) as pool:  # a new thread has none of the rank's modes, hooks and autocast
-                recording = pool.submit(_record_call, roofline, operator, args, kwargs, has_gradients)
+                recording = pool.submit(_record_call, roofline, operator, args, kwargs, modes)
             self._recordings[key] = recording.result()
         return self._recordings[key]
 
@@ -185,7 +194,7 @@ def _launch_as_in_backward(roofline: Roofline) -> Roofline:
     return replace(roofline, operator_overhead_s=overhead_s, backward_overhead_s=0.0)
 
 
-def _record_call(roofline: Roofline, operator: Any, args: tuple, kwargs: dict, has_gradients: bool) -> _Recording:
+def _record_call(roofline: Roofline, operator: Any, args: tuple, kwargs: dict, modes: _Modes) -> _Recording:
     """Return the charges of a call, and of the backward pass from its first result, with fake tensors of the CPU."""
     charges: list[tuple[float, float]] = []
     meter = roofline.watch(lambda *seconds: charges.append(seconds), read=lambda: None, free=lambda: False)
@@ -193,9 +202,9 @@ def _record_call(roofline: Roofline, operator: Any, args: tuple, kwargs: dict, h
     meter.last_pass = _LATE_PASS
     if isinstance(meter, GpuMeter):
         meter.has_values = True
-    with FakeTensorMode(allow_non_fake_inputs=True), torch.set_grad_enabled(has_gradients):
+    with FakeTensorMode(allow_non_fake_inputs=True), torch.set_grad_enabled(modes.has_gradients):
         fake_args = tree_map_only(Tensor, _make_fake, args)
-        with meter:
+        with meter, torch.autocast("cpu", modes.autocast_dtype, enabled=modes.has_autocast):
             output = operator(*fake_args, **kwargs)
         num_forward = len(charges)
         first = output[0] if isinstance(output, tuple) else output

@@ -69,6 +69,7 @@ def test_every_family_has_the_times_and_the_weights_of_the_cpu(call, algorithm):
         "Recomputed +problem.model.dropout=0.2",
         "Encoder",
         "Lstm problem.dtype=float64",  # in float32 a CPU is also charged for the workspace of oneDNN, about 3%
+        "MixedLstm",
         "CellLoop",
     ],
 )
