@@ -1,4 +1,4 @@
-"""Operators that are one kernel on CUDA, and several on the CPU that simulates it: RMSNorm, dropout and attention.
+"""Operators with fewer kernels on CUDA than on the CPU that simulates it: RMSNorm, dropout, attention and `one_hot`.
 
 Torch takes them apart before a dispatch mode sees them, so they are replaced at autograd's dispatch key, for threads
 of simulated GPUs. Fake tensors call the one operator, and save for the backward pass what CUDA saves. Tensors with
@@ -21,6 +21,7 @@ _aten = torch.ops.aten
 _NORM = _aten.rms_norm.default
 _DROPOUT = _aten.dropout.default
 _ATTENTION = _aten.scaled_dot_product_attention.default
+_ONE_HOT = _aten.one_hot.default
 
 
 class Charging(Protocol):
@@ -56,6 +57,7 @@ class _Replacements:
             if self._library is None:
                 self._library = torch.library.Library("aten", "IMPL")
                 runs: dict[Any, Callable] = {_NORM: _run_rms_norm, _DROPOUT: _run_dropout, _ATTENTION: _run_attention}
+                runs[_ONE_HOT] = _run_one_hot
                 for operator, on_gpu in runs.items():
                     self._library.impl(operator, partial(self._call, operator, on_gpu), "AutogradCPU")
         try:
@@ -110,6 +112,13 @@ def _run_dropout(meter: Charging, on_cpu: Callable, x: Tensor, p: float, train: 
     forward: Call = _aten.native_dropout.default, (x,), y_and_mask
     backward: Call = _aten.native_dropout_backward.default, y_and_mask, x
     return meter.charged_as(on_cpu, (x,), forward, backward)
+
+
+def _run_one_hot(meter: Charging, on_cpu: Callable, labels: Tensor, num_classes: int = -1) -> Tensor | None:
+    """Run `one_hot` without reading the range of the labels, for which a GPU's host does not wait."""
+    if num_classes == -1 or labels.dtype != torch.int64 or isinstance(labels, FakeTensor):
+        return None
+    return labels.new_zeros(*labels.shape, num_classes).scatter_(-1, labels.unsqueeze(-1), 1)
 
 
 def _run_attention(

@@ -85,7 +85,7 @@ def test_fused_kernels_cost_the_same(call, fused):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("problem", ["cnn", "digits_mlp", "transformer problem.width=16 problem.context=8"])
+@pytest.mark.parametrize("problem", ["cnn", "digits_mlp", "word2vec", "transformer problem.width=16 problem.context=8"])
 def test_built_in_problems_bring_their_data_to_the_gpu(call, problem):
     words = f"problem={problem} problem.dtype=float64 algorithm=all_reduce hardware=sim_dgx hardware.num_workers=2"
     on_cpu, on_gpu = train_on_both(call, f"{words} budget.steps=3")
