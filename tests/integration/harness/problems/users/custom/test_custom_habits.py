@@ -126,7 +126,9 @@ def test_a_last_batch_of_one_is_skipped_only_if_it_cannot_be_made(
     problem = problem_of(habits.layers(), habits.points(GLOBAL_BATCH + 2), nn.CrossEntropyLoss(), collate_fn=collate_fn)
     setup, _ = checked(problem, "algorithm=all_reduce")
     assert count_least_samples(make_program(setup).problem) == least
-    assert by_twinclock(problem, "algorithm=all_reduce")
+    trained = by_twinclock(problem, "algorithm=all_reduce")
+    without_last = by_twinclock(problem, "algorithm=all_reduce", "budget.steps=1")
+    assert torch.equal(trained["0.weight"], without_last["0.weight"]) == (least > 1)
     if least > 1:
         with pytest.raises(UserError, match="batch_size must be at least 2, as the model, loss or collate_fn"):
             checked(problem, "algorithm=all_reduce", "algorithm.batch_size=1")
