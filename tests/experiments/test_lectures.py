@@ -450,7 +450,7 @@ def test_a_lecture_ends_with_its_sentence_and_its_picture(typed, capfd, tmp_path
         plain = Lecture(LECTURE.machine, LECTURE.sweep)
         rows = read_rows(page.parent)
         assert plain.draw(rows).data and "4 workers" in plain.words(rows)
-    for example in examples((ROOT / "README.md").read_text()):
+    for example in examples((ROOT / "docs/guides/hogwild.md").read_text()):
         if example.commands == f"twinclock lecture {typed}":
             # Another processor rounds otherwise, which may move a crossing by one probe, or 10%.
             assert list_figures(example.excerpt(printed)) == pytest.approx(list_figures(example.shown), rel=0.1)

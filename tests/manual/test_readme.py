@@ -46,13 +46,21 @@ def test_commands_run(tmp_path, line):
 
 
 @pytest.mark.slow
-def test_the_readmes_own_algorithm_is_local_sgd(tmp_path):
-    assert write_study("README.md", tmp_path)["my_study/mine.py"] <= 17
+def test_the_readmes_own_model_gains_from_more_hosts(tmp_path):
+    write_study("README.md", tmp_path)
     (line,) = [line for line in shown("README.md") if "my_study" in line]
-    typed = [word.replace("algorithm=mine", "algorithm=mine,local_sgd") for word in arguments(line, tmp_path)]
+    outcome = command(*arguments(line, tmp_path), runs_dir=tmp_path / "runs", as_typed=True, timeout_s=900)
+    assert outcome.returncode == 0, outcome.stderr
+    assert re.search(r"conclusion .* on 4 workers with the optimizer adamw: it is [23]", outcome.stdout), outcome.stdout
+
+
+@pytest.mark.slow
+def test_the_guides_own_algorithm_is_local_sgd(tmp_path):
+    write_study("docs/guides/algorithms.md", tmp_path)
+    line = shown("docs/guides/algorithms.md")[0].replace("algorithm=my_local_sgd", "algorithm=my_local_sgd,local_sgd")
     same = ["algorithm.learning_rate=0.1", "algorithm.batch_size=96", "problem.dtype=float64", "problem.samples=8000"]
     brief = ["budget.steps=16", "budget.observations=1", "tracking=files", "baseline=none"]
-    outcome = command("-m", *typed, *same, *brief, runs_dir=tmp_path / "runs")
+    outcome = command("-m", *arguments(line, tmp_path), *same, *brief, runs_dir=tmp_path / "runs")
     assert outcome.returncode == 0, outcome.stderr
     mine, built_in = (json.loads(path.read_text()) for path in tmp_path.glob("runs/sweeps/*/*/summary.json"))
     assert mine["train/loss"] == pytest.approx(built_in["train/loss"], rel=1e-12)
