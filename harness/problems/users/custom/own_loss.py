@@ -11,7 +11,8 @@ float32's rounding.
 | any other tuple, list, mapping or object | the scalar whose autograd graph includes all its other scalars |
 
 A scalar without a gradient, such as an accuracy, does not count. One that only converts another, as a perplexity does,
-counts as that other one, and the earlier of the two is the loss.
+counts as that other one, and the earlier of the two is the loss. A score that is followed by its negative, as in
+`dice, 1 - dice`, is refused, since the graph of `loss, -loss` is the same.
 """
 
 from collections.abc import Callable, Collection, Hashable, Mapping
@@ -26,6 +27,8 @@ from harness.errors import UserError
 from harness.signatures import read_signature
 
 OWN = "model"
+_LINEAR = {"Add", "Sub", "Mul", "Div"}  # as operators of one scalar and a constant
+_NEGATING = {"Neg", "Rsub"}
 
 type Scalars = dict[Hashable, Tensor]  # the scalars in a model's outputs, by position or name
 type Edge = tuple[Any, int]  # a tensor in the autograd graph: its node, and which of the node's outputs it is
@@ -110,11 +113,32 @@ def _find_total(scalars: Scalars) -> Hashable:
     origins = {key: _find_origin(edge, edges.values()) for key, edge in edges.items()}
     for key, origin in origins.items():
         if _collect_edges(origin).issuperset(origins.values()):
+            _refuse_negative(key, edges)
             return key
-    names = [f"outputs[{key}]" if isinstance(key, int) else str(key) for key in scalars]
+    names = [_name_output(key) for key in scalars]
     cause = f"the model returns the scalars {', '.join(names)}, none of which includes all the others"
     fix = f"return their sum too, as in `loss = {' + '.join(names)}`, or `.detach()` those that are not to be minimised"
     raise UserError(f"problem.loss={OWN}, and {cause}: {fix}")
+
+
+def _refuse_negative(key: Hashable, edges: dict[Hashable, Edge]) -> None:
+    """Refuse outputs in which another scalar is computed as the negative of the one with this key."""
+    for other, edge in edges.items():
+        chain = _list_conversions(edge)
+        if edges[key] not in chain:
+            continue
+        operators = {_name_operator(node) for node, _ in chain[: chain.index(edges[key])]}
+        if operators & _NEGATING and operators <= _LINEAR | _NEGATING:
+            cause = f"the model returns both {_name_output(key)} and its negative {_name_output(other)}"
+            raise UserError(f"problem.loss={OWN}, and {cause}: `.detach()` the one that is not to be minimised")
+
+
+def _name_output(key: Hashable) -> str:
+    return f"outputs[{key}]" if isinstance(key, int) else str(key)
+
+
+def _name_operator(node: Any) -> str:
+    return node.name().partition("Backward")[0]
 
 
 def _find_origin(edge: Edge, returned: Collection[Edge]) -> Edge:
@@ -127,8 +151,8 @@ def _find_origin(edge: Edge, returned: Collection[Edge]) -> Edge:
     for node, number in chain[:-1]:
         if operators and (node, number) in returned:
             break
-        operators.append(node.name().partition("Backward")[0])
-    is_sum = {"Add", "Sub"} & set(operators) and {"Add", "Sub", "Mul", "Div"}.issuperset(operators)
+        operators.append(_name_operator(node))
+    is_sum = {"Add", "Sub"} & set(operators) and _LINEAR.issuperset(operators)
     return edge if is_sum else chain[-1]
 
 
