@@ -230,7 +230,8 @@ class _DryRun:
         per_sample = [_get_count(forward_pass, site) / forward_pass.samples for forward_pass in passes]
         is_even = all(agree(count, per_sample[_WHOLE]) for count in per_sample)
         is_counted = selects or reduction.reads_values or not is_even or per_sample[_WHOLE] == 0
-        if self._inspected.are_ragged:  # the four samples may have one size by chance, as truncated texts do
+        # The four samples may have one size by chance, as truncated texts do.
+        if self._inspected.are_ragged((whole.samples, whole.rows or ())):
             is_counted |= not _counts_stacked_row(whole, reduction.count)
         if labelled:
             is_counted |= self._problem.counting != "auto" or reduction.count != labelled.labels.numel()

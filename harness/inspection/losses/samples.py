@@ -50,14 +50,17 @@ class InspectedSamples:
         """Whether a position among the rows has the same meaning in all batches that were read."""
         return not any(has_own_nesting(rows) for _, rows in self._read)
 
-    @property
-    def are_ragged(self) -> bool:
-        """Whether batches list or concatenate samples that may differ in size, rather than stack them."""
+    def are_ragged(self, other_batch: tuple[int, Rows]) -> bool:
+        """Return whether batches list or concatenate samples that may differ in size, rather than stack them.
+
+        Args:
+            other_batch: the number of samples and the rows of a further batch. A small dataset has only one read.
+        """
         if not self.are_nested_alike:
             return True
         sizes = defaultdict[int, set[int]](set)  # the sizes of a row, by its position
         sizes_per_sample = defaultdict[int, set[float]](set)
-        for samples, rows in self._read:
+        for samples, rows in [*self._read, other_batch]:
             for position, row in enumerate(rows):
                 if samples not in row.shape:
                     sizes[position].add(_count_bytes(row))

@@ -72,6 +72,11 @@ def test_a_mean_over_the_samples_of_ragged_batches_is_not_counted() -> None:
     assert problem.loss_terms.terms and not problem.loss_terms.counted
 
 
+def test_the_labels_of_a_few_joined_samples_are_counted() -> None:
+    few = habits.truncated_bags()[:30]
+    assert problem_of(habits.layers(), few, nn.CrossEntropyLoss(), collate_fn="habits.concatenate").loss_terms.counted
+
+
 def test_a_rare_nesting_is_counted_although_rules_count_the_usual_one(monkeypatch: pytest.MonkeyPatch) -> None:
     habit = HABITS["optional key"]
     problem = habit.make_problem()
