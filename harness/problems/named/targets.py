@@ -66,8 +66,8 @@ def reported(what: str, fix: str | Callable[[BaseException], str]) -> Iterator[N
     except Exception as error:
         writes.note_failure(error)  # remember the files that the error has left half written
         cause: BaseException = error
-        while cause.__cause__ and (isinstance(cause, InstantiationException | ImportError) or not str(cause).strip()):
-            cause = cause.__cause__  # look behind Hydra's wrappers, and behind errors without a message
+        while cause.__cause__ and _is_wrapper(cause):
+            cause = cause.__cause__
         if isinstance(cause, NameClash | UserError):
             raise UserError(f"{what}: {cause}") from error
         frames = traceback.extract_tb(cause.__traceback__)
@@ -75,6 +75,13 @@ def reported(what: str, fix: str | Callable[[BaseException], str]) -> Iterator[N
         where = f" in {user_frames[-1].filename} line {user_frames[-1].lineno}" if user_frames else ""
         fix = explain_hidden_devices(cause) or (fix(cause) if callable(fix) else fix)
         raise UserError(f"{what} ({type(cause).__name__}{where}: {' '.join(str(cause).split())}): {fix}") from error
+
+
+def _is_wrapper(error: BaseException) -> bool:
+    """Return whether an error is one of Hydra's around the real one, or has no message."""
+    if isinstance(error, ImportError):
+        return error.name is None  # Python's own has a name, and its cause only marks the line of a lazy import
+    return isinstance(error, InstantiationException) or not str(error).strip()
 
 
 def _import_all(node: Any, field: str) -> None:  # imports each `_target_` in a nesting of dicts and lists
