@@ -40,6 +40,12 @@ def truncated_bags() -> list[tuple[Tensor, Tensor]]:
     return [(draw(seed, size, WIDTH), torch.arange(size) % 2 + 1) for seed, size in enumerate(lengths)]
 
 
+def mostly_single_bags() -> list[tuple[Tensor, Tensor]]:
+    """Return bags of which only a few have several vectors, so a dry run takes none of those."""
+    lengths = [3 if number in (9, 20, 26, 41) else 1 for number in range(SAMPLES)]
+    return [(draw(seed, size, WIDTH), torch.arange(size) % 2 + 1) for seed, size in enumerate(lengths)]
+
+
 def scenes() -> list[tuple[Tensor, dict[str, Any]]]:
     """Return samples as the tutorial of torchvision makes them for a detector."""
     return [(x, {"labels": y, "image_id": number, "file": "a.png"}) for number, (x, y) in enumerate(bags())]
@@ -79,6 +85,22 @@ def list_inputs(samples: list) -> tuple[list[Tensor], Tensor]:
 
 def classify(scores: Tensor, labels: Tensor | list[int]) -> Tensor:
     return F.cross_entropy(scores, torch.as_tensor(labels))
+
+
+def list_labels(samples: list) -> tuple[Tensor, list[Tensor]]:
+    return torch.stack([vectors[0] for vectors, _ in samples]), [labels for _, labels in samples]
+
+
+class DenseDetector(nn.Module):
+    """Takes stacked images and a list with the labels of each, and returns the mean loss of all labels."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.layers = layers()
+
+    def forward(self, images: Tensor, labels: list[Tensor]) -> Tensor:
+        lengths = torch.tensor([len(of_image) for of_image in labels])
+        return F.cross_entropy(self.layers(images).repeat_interleave(lengths, 0), torch.cat(labels))
 
 
 class Detector(nn.Module):
@@ -201,6 +223,8 @@ HABITS = {
     "stream of lists": Habit("Detector", "Bags", "list_samples", "model"),
     "lists of mostly one length": Habit("Detector", "truncated_bags", "list_samples", "model"),
     "joined, of mostly one length": Habit("layers", "truncated_bags", "concatenate"),
+    "lists of mostly one item": Habit("DenseDetector", "mostly_single_bags", "list_labels", "model"),
+    "joined, of mostly one item": Habit("layers", "mostly_single_bags", "concatenate"),
     "numbers in targets": Habit("Detector", "scenes", "zip_samples", "model"),
     "list of labels": Habit("layers", "points", "stack_inputs", "habits.classify"),
     "optional key": Habit("Tagger", "bags", "pad"),

@@ -231,7 +231,10 @@ class _DryRun:
         is_even = all(agree(count, per_sample[_WHOLE]) for count in per_sample)
         is_counted = selects or reduction.reads_values or not is_even or per_sample[_WHOLE] == 0
         # The four samples may have one size by chance, as truncated texts do.
-        if self._inspected.are_ragged((whole.samples, whole.rows or ())):
+        batch = whole.samples, whole.rows or ()
+        if self._inspected.are_ragged(batch):
+            if self._inspected.has_single_items_by_chance(batch):  # a rule would take the items for samples
+                return Term(reduction.kind, True)
             is_counted |= not _counts_stacked_row(whole, reduction.count)
         if labelled:
             is_counted |= self._problem.counting != "auto" or reduction.count != labelled.labels.numel()

@@ -56,16 +56,30 @@ class InspectedSamples:
         Args:
             other_batch: the number of samples and the rows of a further batch. A small dataset has only one read.
         """
-        if not self.are_nested_alike:
-            return True
+        return not self.are_nested_alike or bool(self._find_joined_rows(other_batch))
+
+    def has_single_items_by_chance(self, batch: tuple[int, Rows]) -> bool:
+        """Return whether a ragged batch looks stacked, since each of its samples happens to have one box or label."""
+        samples, rows = batch
+        if self.are_nested_alike:
+            joined = self._find_joined_rows(batch)
+            return any(row.shape[:1] == (samples,) for position, row in enumerate(rows) if position in joined)
+        # Listed sounds and grey images have a first dimension of 1 in all batches.
+        singles = [sum(row.shape[:1] == (1,) for row in listed) // count for count, listed in [batch, *self._read]]
+        return singles[0] > min(singles)
+
+    def _find_joined_rows(self, other_batch: tuple[int, Rows]) -> set[int]:
+        """Return the positions of the rows that concatenate samples of different sizes."""
+        unstacked = set[int]()
         sizes = defaultdict[int, set[int]](set)  # the sizes of a row, by its position
         sizes_per_sample = defaultdict[int, set[float]](set)
         for samples, rows in [*self._read, other_batch]:
             for position, row in enumerate(rows):
+                sizes[position].add(_count_bytes(row))
+                sizes_per_sample[position].add(_count_bytes(row) / samples)
                 if samples not in row.shape:
-                    sizes[position].add(_count_bytes(row))
-                    sizes_per_sample[position].add(_count_bytes(row) / samples)
-        return any(len(sizes[position]) > 1 and len(sizes_per_sample[position]) > 1 for position in sizes)
+                    unstacked.add(position)
+        return {position for position in unstacked if len(sizes[position]) > 1 and len(sizes_per_sample[position]) > 1}
 
     def of_each(self, count: Callable[[Rows], Tensor]) -> Tensor:
         """Return a count for each sample, given a function that returns the counts for the rows of a batch."""

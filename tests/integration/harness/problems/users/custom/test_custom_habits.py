@@ -51,6 +51,8 @@ def test_micro_batches_train_as_a_plain_loop(name: str) -> None:
         ("none", MICRO_BATCHES),
         ("lists of mostly one length", MICRO_BATCHES),
         ("joined, of mostly one length", "algorithm=ddp"),
+        ("lists of mostly one item", MICRO_BATCHES),
+        ("joined, of mostly one item", "algorithm=ddp"),
         ("numbers in targets", "algorithm=fsdp"),
         ("list of labels", MICRO_BATCHES),
         ("stream of lists", "algorithm=fsdp"),
@@ -70,6 +72,13 @@ def test_a_mean_over_the_samples_of_ragged_batches_is_not_counted() -> None:
     model.register_forward_pre_hook(lambda module, inputs: torch.stack([bag.mean(0) for bag in inputs[0]]))
     problem = problem_of(model, habits.bags(), nn.CrossEntropyLoss(), collate_fn="habits.list_inputs")
     assert problem.loss_terms.terms and not problem.loss_terms.counted
+
+
+def test_a_mean_over_listed_sounds_of_one_channel_is_not_counted() -> None:
+    model = habits.layers()
+    model.register_forward_pre_hook(lambda module, inputs: torch.cat([sound.mean(1) for sound in inputs[0]]))
+    sounds = [(vectors[None], labels) for vectors, labels in habits.bags()]
+    assert not problem_of(model, sounds, nn.CrossEntropyLoss(), collate_fn="habits.list_inputs").loss_terms.counted
 
 
 def test_the_labels_of_a_few_joined_samples_are_counted() -> None:
