@@ -8,6 +8,7 @@
 4. With `weights.load` the model gets the weights of that file.
 5. A user's model is copied if two builds share layers (`model_copies.py`).
 6. The wrappers of `torch.compile` are removed, and their modules are compiled in place (`compiled.py`).
+7. `hardware.tf32` holds again, in case the constructor has set the switches of torch.
 """
 
 import json
@@ -21,6 +22,7 @@ from typing import Any
 import torch
 from torch import nn
 
+from harness.environment.cuda_switches import renew_tf32
 from harness.state.attributes import AttributeRoles, ModuleAttributes
 from harness.state.buffers import Buffers, ChangedBuffers
 from harness.state.compiled import has_wrappers, remove_wrappers_
@@ -192,6 +194,7 @@ def seeded_and_watched(build_model: Callable[..., nn.Module]) -> Callable[..., n
         with _set_variable(_is_building, True), GENERATORS_LOCK.get(), forked_generators(seed):
             make = partial(build_model, problem, device, seed, *arguments, **options)
             model = problem._model_copies.build(make, "build_model") if is_users and not problem.is_fake else make()
+        renew_tf32()
         if isinstance(model, nn.Module) and not problem._old_ways.keeps_wrappers and has_wrappers(model):
             problem._model_copies.note_wrappers()
             model = remove_wrappers_(model)

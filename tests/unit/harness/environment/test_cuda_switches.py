@@ -2,6 +2,7 @@
 
 import pytest
 import torch
+from own_losses import problem_of
 
 from harness.environment.cuda_switches import switched
 
@@ -44,3 +45,16 @@ def test_matmuls_convolutions_and_rnns_follow_the_setting(habit, tf32):
     assert read_precisions() == before
     if habit in ("high", "medium"):
         assert torch.get_float32_matmul_precision() == habit
+
+
+@pytest.mark.parametrize(("tf32", "precision"), [(False, "ieee"), (None, "tf32")])
+def test_the_constructor_of_a_model_overrules_only_the_default(monkeypatch, tf32, precision):
+    def make_model():
+        torch.set_float32_matmul_precision("high")
+        return torch.nn.Linear(2, 2)
+
+    monkeypatch.setattr("own_losses.make_model", make_model, raising=False)
+    problem = problem_of("own_losses.make_model", [(torch.zeros(2), 0)] * 4, torch.nn.CrossEntropyLoss())
+    with switched(tf32):
+        problem.build_model(torch.device("cpu"), 0)
+        assert BACKENDS.cuda.matmul.fp32_precision == precision
