@@ -379,7 +379,7 @@ def _format_sent(line: Line) -> str:
     # A run that sent nothing has no key for its bytes. One that resumed without its counts has only those of an update.
     if whole or line.is_primitive or line.cell.values("comm/bytes_per_update"):
         return whole
-    return NONE
+    return "" if line.cell.has_blown_up else NONE  # a run that diverged may have no counts
 
 
 def _format_metrics(line: Line, keys: Sequence[str]) -> dict[str, str]:

@@ -42,6 +42,13 @@ def test_a_row_that_sent_nothing_says_so(tmp_path):
     assert "sent\n(MB)" in twinclock.compare(tmp_path).to_html()
 
 
+def test_a_row_that_diverged_does_not_claim_to_have_sent_nothing(tmp_path):
+    write_trained(tmp_path / "ddp", "ddp", curve(3), comm__bytes_total=4e6)
+    write_trained(tmp_path / "wild", "wild", curve(2), run__status="diverged")
+    row = find_row(tmp_path, "wild")
+    assert "diverged" in row and not row.endswith(" 0")
+
+
 def test_beside_a_row_that_missed_the_others_have_their_last_loss_too(tmp_path):
     baseline = write_baseline(tmp_path, "sgd", curve(2))
     rows = curve(4)
