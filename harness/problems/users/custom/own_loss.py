@@ -127,10 +127,18 @@ def _refuse_negative(key: Hashable, edges: dict[Hashable, Edge]) -> None:
         chain = _list_conversions(edge)
         if edges[key] not in chain:
             continue
-        operators = {_name_operator(node) for node, _ in chain[: chain.index(edges[key])]}
-        if operators & _NEGATING and operators <= _LINEAR | _NEGATING:
+        nodes = [node for node, _ in chain[: chain.index(edges[key])]]
+        is_linear = all(_name_operator(node) in _LINEAR | _NEGATING for node in nodes)
+        if is_linear and any(map(_changes_sign, nodes)):
             cause = f"the model returns both {_name_output(key)} and its negative {_name_output(other)}"
             raise UserError(f"problem.loss={OWN}, and {cause}: `.detach()` the one that is not to be minimised")
+
+
+def _changes_sign(node: Any) -> bool:
+    """Return whether a linear operator negates its scalar, or scales it by a negative number."""
+    factor = getattr(node, "_saved_other", None)  # autograd keeps a number of Python as a tensor on the CPU
+    is_negative = type(factor) is Tensor and factor.is_cpu and factor.tolist() < 0
+    return is_negative or _name_operator(node) in _NEGATING
 
 
 def _name_output(key: Hashable) -> str:

@@ -64,6 +64,7 @@ PACKS = {
     "perplexity": lambda parts: (parts.total, parts.total.exp()),
     "psnr": lambda parts: (parts.total, -10 * (parts.total + 1e-8).log10()),
     "psnr of a range": lambda parts: (parts.total, torch.tensor(255.0).log10() * 20 - 10 * parts.total.log10()),
+    "bits": lambda parts: (parts.total, parts.total / 0.693),
     "score": lambda parts: (-(score := -parts.total), score),
     "rescaled part": lambda parts: (parts.penalty / 2, parts.total),
     "named loss": lambda parts: {"mean": parts.scores.mean(), "loss": parts.total},
@@ -117,6 +118,7 @@ def test_the_choice_of_the_dry_run_holds_where_the_graph_is_hidden():
         (lambda parts: torch.stack([parts.task, parts.penalty]).unbind(), r"loss = outputs\[0\] \+ outputs\[1\]"),
         (lambda parts: (parts.total, 1 - parts.total), r"both outputs\[0\] and its negative outputs\[1\]"),
         (lambda parts: {"elbo": parts.total, "cost": -parts.total / 4}, "both elbo and its negative cost"),
+        (lambda parts: (parts.total, -1 * parts.total), "and its negative"),
         (lambda parts: SimpleNamespace(loss=None, penalty=parts.penalty), "give the samples `labels`"),
     ],
 )
