@@ -17,7 +17,7 @@ counts as that other one, and the earlier of the two is the loss. A score that i
 
 from collections.abc import Callable, Collection, Hashable, Mapping
 from dataclasses import fields, is_dataclass
-from typing import Any
+from typing import Any, cast
 
 import torch
 from torch import Tensor, nn
@@ -137,7 +137,8 @@ def _refuse_negative(key: Hashable, edges: dict[Hashable, Edge]) -> None:
 def _changes_sign(node: Any) -> bool:
     """Return whether a linear operator negates its scalar, or scales it by a negative number."""
     factor = getattr(node, "_saved_other", None)  # autograd keeps a number of Python as a tensor on the CPU
-    is_negative = type(factor) is Tensor and factor.is_cpu and factor.tolist() < 0
+    # Unlike `item`, `tolist` reads it in a dry run with fake tensors too.
+    is_negative = type(factor) is Tensor and factor.is_cpu and cast(float, factor.tolist()) < 0
     return is_negative or _name_operator(node) in _NEGATING
 
 
