@@ -1,7 +1,7 @@
 """Says in one sentence what each machine of a comparison is, from the manifests of its runs.
 
-A number in which the runs differ becomes a range. The hosts of servers are not counted. What a manifest does not
-record, such as the bandwidth of a user's own kind of network, is left out.
+A number in which the runs or their hosts differ becomes a range. The hosts of servers are not counted. Links that no
+run can use are left out, and so is what a manifest does not record, such as the bandwidth of a user's own network.
 """
 
 import math
@@ -16,6 +16,7 @@ from harness.terminal.numbers import format_quantity
 
 BIT_RATES = {"Tb/s": 1e12, "Gb/s": 1e9, "Mb/s": 1e6, "kb/s": 1e3, "b/s": 1.0}
 CORE_FLOPS_PER_S = 5e11  # a simulated CPU with a higher rate in float32 is more than a core
+MOST_GPUS_OF_A_HOST = 16  # as in a DGX-2; a larger `devices_per_host` is the NVLink domain of a rack
 NETWORKS = {"SharedCard": "Ethernet", "FatTree": "a fat tree", "Torus": "a torus"}  # by the name of the class
 
 
@@ -45,6 +46,15 @@ def _get_hardware(run: Run) -> Mapping[str, Any]:
 
 def _get_network(run: Run) -> Mapping[str, Any]:
     return _get_hardware(run).get("network") or {}
+
+
+def _get_devices_per_host(run: Run) -> int:
+    return _get_network(run).get("devices_per_host") or 1
+
+
+def _count_ranks(run: Run) -> int:
+    """Return the number of a run's workers and servers together."""
+    return run.num_workers + run.summary.get("run/num_servers", 0)
 
 
 def _list_real_gpus(run: Run) -> Sequence[Mapping[str, Any]]:
@@ -83,7 +93,7 @@ def _describe_real(runs: Sequence[Run], processor: str) -> str:
     if max(hosts) > 1:
         return f"{_count(hosts, 'host')} with a total of {processors}"
     bandwidth = _span_bandwidths(runs, "bandwidth_bytes_per_s")
-    if bandwidth:
+    if bandwidth and max(map(_count_ranks, runs)) > 1:
         namespaces = _count([run.num_workers for run in runs], "network namespace")
         return f"one host with {processors}, divided into {namespaces} with links of {bandwidth}"
     return f"one host with {processors}"
@@ -92,25 +102,27 @@ def _describe_real(runs: Sequence[Run], processor: str) -> str:
 def _describe_simulated(runs: Sequence[Run], processor: str) -> str:
     """Return words such as "8 hosts with one core each, on Ethernet of 10 Gb/s"."""
     memories = [_get_hardware(run).get("memory") or {} for run in runs]
-    if all(
-        {"sockets", "cores_per_socket"} <= memory.keys() for memory in memories
-    ):  # a model of shared memory is one host with all workers
+    if all({"sockets", "cores_per_socket"} <= memory.keys() for memory in memories):
+        # A model of shared memory is one host with all workers.
         sockets = _count([memory["sockets"] for memory in memories], "socket")
         return f"one host with {sockets} of {_count([memory['cores_per_socket'] for memory in memories], 'core')}"
     hosts = []
     per_host = []
     for run in runs:
-        capacity = _get_network(run).get("devices_per_host") or 1
+        capacity = _get_devices_per_host(run)
         hosts.append(math.ceil(run.num_workers / capacity))
-        per_host.append(min(capacity, run.num_workers))
-    if max(hosts) == 1 and max(per_host) > 1:
-        return f"one host with {_count(per_host, processor)}"
+        on_last_host = run.num_workers % capacity or capacity
+        per_host += [min(capacity, run.num_workers), on_last_host]
     shared_cores = [_get_hardware(run).get("cores") for run in runs]
     if all(shared_cores):
-        processors = f"a total of {_count(shared_cores, 'core')}"
+        processors = ("a total of " if max(hosts) > 1 else "") + _count(shared_cores, "core")
     else:
         processors = _count(per_host, processor) + (" each" if max(hosts) > 1 else "")
-    return f"{_count(hosts, 'host')} with {processors}{_describe_network(runs, hosts)}"
+    are_racks = processor.endswith("GPU") and min(map(_get_devices_per_host, runs)) > MOST_GPUS_OF_A_HOST
+    words = f"{_count(hosts, 'rack' if are_racks else 'host')} with {processors}"
+    if all(_count_ranks(run) <= _get_devices_per_host(run) for run in runs):
+        return words
+    return words + _describe_network(runs, hosts)
 
 
 def _describe_network(runs: Sequence[Run], hosts: Sequence[int]) -> str:
@@ -123,18 +135,31 @@ def _describe_network(runs: Sequence[Run], hosts: Sequence[int]) -> str:
         bandwidth = _span(map(float, cables), _format_bandwidth)
     if not bandwidth:
         return ""
-    is_ethernet = kind == "Switch" and find_class_name(_get_hardware(runs[0]).get("protocol") or {}) == "Gloo"
-    clauses = f", on {'Ethernet' if is_ethernet else NETWORKS.get(kind, 'a network')} of {bandwidth}"
+    clauses = f", on {_name_network(runs)} of {bandwidth}"
     if kind in ("Rails", "Sites") and network.get("devices_per_host") != 1:
         clauses += " for each worker"
     if kind == "Sites":
         sizes = [_get_network(run).get("hosts_per_site") or 1 for run in runs]
         sites = [math.ceil(num_hosts / size) for num_hosts, size in zip(hosts, sizes, strict=True)]
-        clauses += f", in {_count(sites, 'site')} with links of {_span_bandwidths(runs, 'site_bandwidth_bytes_per_s')}"
-    if kind == "Star":
-        uplinks = [rate for run in runs for rate in _get_network(run).get("up_bytes_per_s", ())]
+        if max(sites) > 1 or any(_count_ranks(run) > run.num_workers for run in runs):  # servers may have a site
+            links = _span_bandwidths(runs, "site_bandwidth_bytes_per_s")
+            clauses += f", in {_count(sites, 'site')} with links of {links}"
+    if kind == "Star" and max(hosts) > 1:
+        uplinks = []
+        for run in runs:
+            uplinks += _get_network(run).get("up_bytes_per_s", ())[: run.num_workers]  # workers take the sites in turn
         clauses += f", in sites with uplinks of {_span(map(float, uplinks), _format_bandwidth)}"
     return clauses
+
+
+def _name_network(runs: Sequence[Run]) -> str:
+    """Return the kind of the runs' simulated network, such as "Ethernet" or "a ring"."""
+    kind = find_class_name(_get_network(runs[0]))
+    if kind == "Switch" and find_class_name(_get_hardware(runs[0]).get("protocol") or {}) == "Gloo":
+        return "Ethernet"
+    if kind == "Torus" and all(len(_get_network(run).get("shape", ())) == 1 for run in runs):
+        return "a ring"
+    return NETWORKS.get(kind, "a network")
 
 
 def _span_bandwidths(runs: Sequence[Run], setting: str) -> str:

@@ -36,6 +36,22 @@ def simulate(machine, num_workers, *settings):
         ("sim_numa2 4", "one host with 2 sockets of 8 cores"),
         ("sim_dgx 4", f"one host with 4 {H100} GPUs"),
         ("sim_dgx 16", f"2 hosts with 8 {H100} GPUs each, on a network of 400 Gb/s for each worker"),
+        ("sim_dgx 12", f"2 hosts with 4 to 8 {H100} GPUs each, on a network of 400 Gb/s for each worker"),
+        ("sim_nvl72 4", "one rack with 4 NVIDIA GB200 GPUs"),
+        ("sim_nvl72 144", "2 racks with 72 NVIDIA GB200 GPUs each, on a network of 400 Gb/s for each worker"),
+        ("sim_ethernet 1", "one host with one core"),
+        ("sim_ethernet 1 hardware.cores=2", "one host with 2 cores"),
+        ("sim_sites 1", f"one host with one {H100} GPU"),
+        (
+            "sim_sites 16 hardware.network.hosts_per_site=2",
+            f"2 hosts with 8 {H100} GPUs each, on a network of 400 Gb/s for each worker",
+        ),
+        ("sim_ring 4", "4 hosts with one core each, on a ring of 10 Gb/s"),
+        ("sim_torus 4", "4 hosts with one core each, on a torus of 10 Gb/s"),
+        (
+            "sim_wan 2",
+            "2 hosts with one core each, on a network of 1 Gb/s, in sites with uplinks of 40 Mb/s to 100 Mb/s",
+        ),
         ("sim_edges 4", "2 hosts with 2 cores each, on a network of 1 Gb/s to 10 Gb/s"),
         ("sim_wan 6", "6 hosts with one core each, on a network of 1 Gb/s, in sites with uplinks of 40 Mb/s to 1 Gb/s"),
     ],
@@ -43,6 +59,16 @@ def simulate(machine, num_workers, *settings):
 def test_a_simulated_machine_is_described_by_its_settings(command, words):
     machine, num_workers, *settings = command.split()
     assert describe_runs([simulate(machine, int(num_workers), *settings)]) == [f"{machine} simulates {words}."]
+
+
+def test_one_worker_has_a_network_if_it_has_a_server():
+    run = simulate("sim_ethernet", 1).changed(summary={"run/num_servers": 1})
+    assert describe_runs([run]) == ["sim_ethernet simulates one host with one core, on Ethernet of 10 Gb/s."]
+
+
+def test_one_real_worker_has_no_links():
+    run = make_run("real", "mine", 1, {"network": {"bandwidth_bytes_per_s": 2.5e6}}, host=HOST)
+    assert describe_runs([run]) == ["mine is one host with 2 cores of AMD EPYC."]
 
 
 def test_swept_numbers_are_ranges():
