@@ -19,7 +19,7 @@ from omegaconf import OmegaConf
 from harness.compare.plots.catalogue import draw_plots, list_plots, overview
 from harness.compare.ranking.lines import TARGET
 from harness.compare.ranking.rows import Table, tables
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.runs import read_runs
 from harness.compare.text.answer import headlines
 from harness.environment.sizes import JOBS
@@ -257,7 +257,7 @@ def rows(folder: Path) -> list[Row]:
     return [_make_row(run) for run in runs]
 
 
-def _make_row(run: Run) -> Row:
+def _make_row(run: ComparedRun) -> Row:
     algorithm, hardware, problem = run.manifest["tags"][:3]  # the first tags of every run
     choices = {"algorithm": algorithm, "hardware": hardware, "problem": problem}
     varied = {"varied": run.manifest.get("varied", {})}  # the settings that the sweep varies, with this run's values

@@ -16,7 +16,7 @@ from harness.compare.ranking.rows import Table, tables
 from harness.compare.reading.frames import make_frame, tabulate_evaluations, tabulate_runs
 from harness.compare.reading.naming import distinguished
 from harness.compare.reading.roles import change_roles
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
 from harness.compare.reading.targets import Wanted, with_target
 from harness.compare.reports.frames import list_ranked_runs, tabulate_winners
@@ -81,7 +81,11 @@ class Comparison:
     """A comparison of runs. A notebook shows the conclusions, the tables, and the losses over time."""
 
     def __init__(
-        self, runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str], keeps_alive: object = None
+        self,
+        runs: Sequence[ComparedRun],
+        skipped: Sequence[Skipped],
+        metrics: Sequence[str],
+        keeps_alive: object = None,
     ) -> None:
         self._runs = runs
         self._skipped = skipped

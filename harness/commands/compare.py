@@ -10,7 +10,7 @@ from pathlib import Path
 from harness.compare.ranking.lines import EPOCH
 from harness.compare.reading.naming import distinguished
 from harness.compare.reading.roles import change_roles
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
 from harness.compare.reading.targets import with_stored_targets, with_target
 from harness.compare.reports import timelines
@@ -39,22 +39,22 @@ EXAMPLES = """examples:
 """
 
 
-def write_timeline(runs: Sequence[Run], path: Path) -> None:
+def write_timeline(runs: Sequence[ComparedRun], path: Path) -> None:
     """Write the timelines of two runs into one file, and print where their steps differ."""
     timelines.write(runs, path, Terminal())
 
 
-def write_figures(runs: Sequence[Run], folder: Path, metrics: Sequence[str]) -> None:
+def write_figures(runs: Sequence[ComparedRun], folder: Path, metrics: Sequence[str]) -> None:
     """Write every figure as PDF, SVG and PNG into a folder."""
     export.write_figures(runs, folder, metrics)
 
 
-def write_html(runs: Sequence[Run], path: Path, metrics: Sequence[str], skipped: Sequence[Skipped]) -> None:
+def write_html(runs: Sequence[ComparedRun], path: Path, metrics: Sequence[str], skipped: Sequence[Skipped]) -> None:
     """Write the tables and figures as one file that works offline."""
     replace_text(path, html(runs, skipped, metrics))
 
 
-Write = Callable[[Sequence[Run], Path], None]
+Write = Callable[[Sequence[ComparedRun], Path], None]
 
 
 def parser() -> ArgumentParser:
@@ -115,7 +115,7 @@ def compare(arguments: Namespace) -> int:
     return 0 if runs else 1
 
 
-def _prepare_runs(arguments: Namespace, paths: Sequence[str]) -> tuple[list[Run], list[Skipped]]:
+def _prepare_runs(arguments: Namespace, paths: Sequence[str]) -> tuple[list[ComparedRun], list[Skipped]]:
     """Return the runs in some folders with the roles and the target of the command, and the skipped folders."""
     runs, skipped = read_runs(paths)
     roles = getattr(arguments, "role", None)  # a caller's own Namespace may lack the newer options
@@ -132,7 +132,9 @@ def _list_outputs(arguments: Namespace) -> set[str]:
     return {option for option in OUTPUTS if getattr(arguments, option, None)}
 
 
-def _select_readable(arguments: Namespace, runs: list[Run], skipped: list[Skipped]) -> tuple[list[Run], list[Skipped]]:
+def _select_readable(
+    arguments: Namespace, runs: list[ComparedRun], skipped: list[Skipped]
+) -> tuple[list[ComparedRun], list[Skipped]]:
     """Refuse unknown metrics, and skip the runs whose history is damaged if an output needs it."""
     require_known(arguments.metric, runs, "--metric ")
     if _list_outputs(arguments).isdisjoint(WITH_HISTORY):
@@ -141,7 +143,7 @@ def _select_readable(arguments: Namespace, runs: list[Run], skipped: list[Skippe
     return runs, skipped + broken
 
 
-def _write_outputs(arguments: Namespace, runs: Sequence[Run], skipped: Sequence[Skipped]) -> None:
+def _write_outputs(arguments: Namespace, runs: Sequence[ComparedRun], skipped: Sequence[Skipped]) -> None:
     """Write the files that the command names, but never the table against which it asserts."""
     outputs: dict[str, Write] = {
         "html": partial(write_html, metrics=arguments.metric, skipped=skipped),
@@ -173,7 +175,7 @@ def _assert_equal(*paths: str) -> int:
     return _print_verdict([*broken, *unequal(first, second)], success)
 
 
-def _assert_within(runs: Sequence[Run], fraction: str, table: str) -> int:
+def _assert_within(runs: Sequence[ComparedRun], fraction: str, table: str) -> int:
     tolerance = _parse_fraction(fraction)
     try:
         earlier_rows = read_records(Path(table))

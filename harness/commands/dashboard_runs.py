@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from harness.compare.ranking.references import own_id
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.errors import UserError
 from harness.records.baselines import Reference
 from harness.records.manifest import LABEL
@@ -32,7 +32,7 @@ class TrackedRun:
         is_compared: whether the run is part of the report, which leaves out failed and interrupted runs.
     """
 
-    run: Run
+    run: ComparedRun
     settings: WandB
     is_compared: bool
 

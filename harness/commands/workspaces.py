@@ -11,7 +11,7 @@ from typing import Any
 
 from harness.commands.dashboard_runs import TrackedRun, find_baselines, restore_baselines, send_jobs
 from harness.compare.ranking.references import own_id
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
 from harness.compare.reading.settings import WORKERS
 from harness.compare.text.sentences import counted
@@ -116,17 +116,17 @@ def _find_settings(directory: Path, manifest: Mapping[str, Any]) -> WandB | None
     return next((candidate for candidate in (settings, *above) if wandb_folders(candidate, run_id)), settings)
 
 
-def _read_unfinished(skipped: Sequence[Skipped]) -> list[Run]:
+def _read_unfinished(skipped: Sequence[Skipped]) -> list[ComparedRun]:
     """Return the runs that `read_runs` has skipped because they have failed or were interrupted."""
     runs = []
     for record in (Record(folder.directory) for folder in skipped):
         with suppress(UserError):
             if "id" in record.manifest():  # a refused job has only its settings
-                runs.append(Run(record.directory, record.manifest(), record.summary()))
+                runs.append(ComparedRun.from_record(record))
     return runs
 
 
-def _group_by_project(runs: Sequence[Run], unfinished: Sequence[Run]) -> list[list[TrackedRun]]:
+def _group_by_project(runs: Sequence[ComparedRun], unfinished: Sequence[ComparedRun]) -> list[list[TrackedRun]]:
     """Return the runs that are on W&B, grouped by their project, since a workspace belongs to one."""
     projects: dict[tuple[str | None, str], list[TrackedRun]] = {}
     for number, run in enumerate([*runs, *unfinished]):

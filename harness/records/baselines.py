@@ -23,9 +23,10 @@ from typing import Any
 from harness.environment.hidden import scrubbed
 from harness.records.canonical import to_json
 from harness.records.metrics import Row, Summary, retarget
-from harness.records.migrations.baselines import Recovery, StoredRun, migrate_baselines_
+from harness.records.migrations.baselines import Recovery, migrate_baselines_
 from harness.records.migrations.formats import NewerFormat
-from harness.records.record import KEPT_BASELINES, Record
+from harness.records.outcome import Outcome
+from harness.records.record import KEPT_BASELINES, Record, StoredRun
 from harness.records.time_scale import BEST_FACTOR, OWN_ID, RECORD_AGE, TIMING_FACTOR, scale_rows, scale_times
 from harness.target import LOSS, Target, in_order
 
@@ -66,7 +67,12 @@ class Reference:
         Raises:
             UserError: if one of its files cannot be read.
         """
-        return cls(in_order(record.rows(), record.probes()), record.summary(), manifest=record.manifest())
+        return cls(record.evaluations(), record.summary(), manifest=record.manifest())
+
+    @classmethod
+    def from_outcome(cls, outcome: Outcome) -> Reference:
+        """Return a run that has just ended, and may have no files."""
+        return cls(in_order(outcome.rows, outcome.probes), outcome.summary)
 
     @classmethod
     def left_out(cls, reason: str) -> Reference:

@@ -20,7 +20,7 @@ from harness.commands.slurm.resources import find_gpus, fit_resources
 from harness.commands.sweeps.launchers import plan_launchers_world
 from harness.commands.sweeps.log import LOG
 from harness.compare.grouping.machines import identify_machine
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.settings import list_shared_versions
 from harness.compare.reading.versions import PROBLEM_CODE, number_versions
 from harness.errors import UserError
@@ -134,12 +134,12 @@ def join_baselines(setup: Setup) -> str:
 
 def _find_difference(record: Record, references: References, index: RunIndex) -> str:
     """Return why baselines from another job do not suit a run; "" if they do."""
-    run = Run(record.directory, record.manifest(), record.summary())
+    run = ComparedRun.from_record(record)
     for _, reference in references.list_trained():
         stored = index.get(reference.summary["run/id"])
         if stored is None:
             return "the index of runs has lost it"
-        baseline = Run(stored.directory, stored.manifest(), reference.summary)
+        baseline = ComparedRun(stored.directory, stored.manifest(), reference.summary)
         if identify_machine(baseline) != identify_machine(run):
             return "its job had another processor or GPU (hydra.launcher.constraint chooses equal nodes)"
         versions = {list_shared_versions(side.manifest).get(PROBLEM_CODE) for side in number_versions([run, baseline])}

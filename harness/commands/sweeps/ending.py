@@ -16,7 +16,7 @@ from harness.commands.sweeps.slurm_journal import SUPPORT, ask_about_sweep, read
 from harness.commands.sweeps.tape_folder import delete_tape_folders
 from harness.commands.workspaces import end_with_workspace
 from harness.compare.ranking.rows import tables
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
 from harness.compare.reading.unsubmitted import count_unsubmitted
 from harness.compare.text.brief import count_further_doubts, show_conclusion, show_ranking
@@ -114,7 +114,7 @@ def end_runs(paths: Sequence[str], console: Terminal, is_sweep: bool = False) ->
         console.say(_write_report(runs, skipped, folder / REPORT))
 
 
-def _note_missing_baselines(directory: Path, jobs: Sequence[EndedJob], runs: Sequence[Run]) -> list[str]:
+def _note_missing_baselines(directory: Path, jobs: Sequence[EndedJob], runs: Sequence[ComparedRun]) -> list[str]:
     folders = {run.directory.resolve() for run in runs if AWAITS_BASELINE in run.summary}
     numbers = [str(job.number) for job in jobs if (directory / job.folder).resolve() in folders]
     if not numbers:
@@ -141,7 +141,7 @@ def _delete_shared_files(directory: Path) -> None:
             file.unlink()
 
 
-def _write_report(runs: Sequence[Run], skipped: Sequence[Skipped], path: Path) -> str:
+def _write_report(runs: Sequence[ComparedRun], skipped: Sequence[Skipped], path: Path) -> str:
     """Write the HTML report, and return a line that says where it is, or why there is none."""
     try:
         whole, broken = with_readable_rows(runs)

@@ -8,7 +8,7 @@ from itertools import groupby
 from pathlib import Path
 
 from harness.commands.sweeps.journal import EndedJob
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.text.sentences import blank_details
 from harness.settings.defaults import is_routine
 from harness.terminal.console import Terminal
@@ -29,7 +29,7 @@ def _get_printed_errors(directory: Path) -> dict[str, int]:
     return {}  # `cache` keeps this dict, and `print_job` fills it
 
 
-def list_notes(directory: Path, jobs: Sequence[EndedJob], runs: Sequence[Run]) -> Iterator[str]:
+def list_notes(directory: Path, jobs: Sequence[EndedJob], runs: Sequence[ComparedRun]) -> Iterator[str]:
     """Yield a line for each note that finished jobs have printed to their logs.
 
     Those that differ only in their numbers and commands count as one, and the first job's text is shown.

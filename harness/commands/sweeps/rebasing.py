@@ -15,7 +15,7 @@ from harness.compare.ranking.baselines import is_speedup
 from harness.compare.ranking.best_baseline import TUNED
 from harness.compare.ranking.references import own_id
 from harness.compare.ranking.rows import tables
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.text.sentences import counted
 from harness.errors import UserError
 from harness.records.baselines import BEST, Reference, add_baselines, shrink_curve
@@ -24,7 +24,7 @@ from harness.records.time_scale import AWAITS_BASELINE, BEST_FACTOR, ID
 from harness.runner.resume.lock import has_live_holder
 
 
-def rebase(runs: Sequence[Run], announces: bool = False) -> Iterator[str]:
+def rebase(runs: Sequence[ComparedRun], announces: bool = False) -> Iterator[str]:
     """Rewrite the summary of each job whose baseline is not the best one, also on W&B; yield lines for the user.
 
     A job with `baseline=none` stays without speedups. W&B also gets the speedups that a baseline's job on Slurm added.
@@ -57,7 +57,7 @@ def rebase(runs: Sequence[Run], announces: bool = False) -> Iterator[str]:
             (directory / BASELINE_JOB_FILE).unlink()
 
 
-def _has_new_baseline(run: Run, recorded: Run) -> bool:
+def _has_new_baseline(run: ComparedRun, recorded: ComparedRun) -> bool:
     """Return whether a job has another baseline in the table (`run`) than in its files, or another timing of it."""
     if ID not in recorded.summary or ID not in run.summary:  # `ID` is the key of the baseline's run id
         return False
@@ -66,7 +66,7 @@ def _has_new_baseline(run: Run, recorded: Run) -> bool:
     return not math.isclose(recorded.summary.get(BEST_FACTOR, 1), run.summary.get(BEST_FACTOR, 1))
 
 
-def _rewrite_summary(run: Run, recorded: Run) -> None:
+def _rewrite_summary(run: ComparedRun, recorded: ComparedRun) -> None:
     """Give a job its new baseline and the speedups against it, and note the change in the job's log."""
     record = Record(run.directory)
     best = run.baseline

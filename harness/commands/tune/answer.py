@@ -30,7 +30,7 @@ from harness.compare.grouping.statistics import Interval, geometric_mean
 from harness.compare.ranking.best_baseline import TUNED
 from harness.compare.ranking.lines import TARGET, Line
 from harness.compare.ranking.rows import Table
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.verdict import contests
 from harness.compare.verdict.duels import is_slowdown
 from harness.compare.verdict.judge import LOST, UNDECIDED, WON
@@ -61,7 +61,7 @@ class MeasuredRow:
     """
 
     winner: BestRow
-    runs: Sequence[Run]
+    runs: Sequence[ComparedRun]
     line: Line | None = None
 
     @cached_property

@@ -10,19 +10,19 @@ from harness.compare.ranking.best_baseline import TUNED, Baseline
 from harness.compare.ranking.rows import Table, rank_against
 from harness.compare.ranking.unnamed import TUNED_SETTINGS
 from harness.compare.reading.roles import assign_roles
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.runs import read_run, with_readable_rows
 from harness.compare.reading.settings import WORKERS
 from harness.terminal.speedup import RATE_SOURCE
 
 
-def read_final_runs(winner: BestRow) -> list[Run]:
+def read_final_runs(winner: BestRow) -> list[ComparedRun]:
     """Read a row's runs, relabelled as jobs of one sweep over seeds, workers and the settings that the user has varied.
 
     The labels omit the tuned settings, which differ between numbers of workers and would split a figure's line.
     """
     loaded = (read_run(Path(final.record)) for final in winner.runs.values() if final.record)
-    runs, _ = with_readable_rows([run for run in loaded if isinstance(run, Run)])
+    runs, _ = with_readable_rows([run for run in loaded if isinstance(run, ComparedRun)])
     # These overrides tell the row from the others of its problem, which the title of their table names.
     varied = [word for word in winner.row.varied if not word.startswith(("problem", "target", "weights."))]
     settings = [word.partition("=") for word in varied]  # such as ("algorithm.period", "=", "8")
@@ -41,7 +41,7 @@ def read_final_runs(winner: BestRow) -> list[Run]:
     return relabelled
 
 
-def rank_runs(runs_by_row: Sequence[Sequence[Run]], baseline_runs: Sequence[Run]) -> Table | None:
+def rank_runs(runs_by_row: Sequence[Sequence[ComparedRun]], baseline_runs: Sequence[ComparedRun]) -> Table | None:
     """Return the table of one clock's rows, with their speedups against the tuned baseline; None without any run."""
     cells = [Cell(runs) for runs in runs_by_row if runs]
     if not baseline_runs:

@@ -10,7 +10,7 @@ from typing import Any
 lazy import pandas as pd
 
 from harness.compare.reading.frames import RUN, SEED, group_rows, tabulate_histories, tabulate_settings
-from harness.compare.reading.run import REPETITION, Run
+from harness.compare.reading.run import REPETITION, ComparedRun
 
 
 @dataclass(frozen=True)
@@ -21,11 +21,11 @@ class Cell:
         replaced: disturbed runs that do not count, because their seeds were repeated with less disturbance.
     """
 
-    runs: Sequence[Run]
-    replaced: Sequence[Run] = ()
+    runs: Sequence[ComparedRun]
+    replaced: Sequence[ComparedRun] = ()
 
     @property
-    def first_run(self) -> Run:
+    def first_run(self) -> ComparedRun:
         """The run that stands for all where only their common settings matter."""
         return self.runs[0]
 
@@ -94,7 +94,7 @@ class Cell:
         return [run.summary[key] for run in self.runs if key in run.summary]
 
 
-def cells(runs: Sequence[Run]) -> list[Cell]:
+def cells(runs: Sequence[ComparedRun]) -> list[Cell]:
     """Group runs that differ only in seed or repetition, in order of first appearance."""
     if not runs:
         return []
@@ -104,7 +104,7 @@ def cells(runs: Sequence[Run]) -> list[Cell]:
     return [least_disturbed([runs[place] for place in places]) for places in group_rows(frame, columns)]
 
 
-def least_disturbed(runs: Sequence[Run]) -> Cell:
+def least_disturbed(runs: Sequence[ComparedRun]) -> Cell:
     """Return a cell of the least disturbed repetitions of each seed."""
     least: dict[Any, tuple[bool, bool]] = {}
     for run in runs:
@@ -120,6 +120,6 @@ def least_disturbed(runs: Sequence[Run]) -> Cell:
     return Cell(tuple(counting), tuple(replaced))
 
 
-def _rate_disturbance(run: Run) -> tuple[bool, bool]:
+def _rate_disturbance(run: ComparedRun) -> tuple[bool, bool]:
     """Return a key that is smallest for the least disturbed run. Its own disturbance outweighs its baseline's."""
     return run.is_disturbed, run.has_disturbed_baseline

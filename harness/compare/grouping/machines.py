@@ -10,7 +10,7 @@ from typing import Any
 
 lazy import yaml  # most comparisons have one clock, and need not wait for it
 
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.records.canonical import digest, find_class_name
 from harness.settings.folders import CONF
 
@@ -19,7 +19,7 @@ ANOTHER = "another machine"
 _PLACEMENT = ("pin_policy", "memory_policy", "sockets", "cores_per_socket", "oversubscribe", "jitter")
 
 
-def identify_machine(run: Run) -> str:
+def identify_machine(run: ComparedRun) -> str:
     """Return a key that runs share if they had equal processors and GPUs, or equal models of computing and memory."""
     if run.kind == "real":
         return digest([run.manifest.get("host", {}).get("cpu"), _list_gpus(run)])
@@ -38,7 +38,7 @@ def _describe_model(model: Any) -> Any:
     return settings | {"_target_": find_class_name(model)}
 
 
-def is_another_machine(simulated: Run, real: Run) -> bool:
+def is_another_machine(simulated: ComparedRun, real: ComparedRun) -> bool:
     """Return whether a simulated run models other processors than a real run had.
 
     That holds for a built-in machine with another GPU, with fixed costs, or with cores that were not measured. A user's
@@ -55,14 +55,14 @@ def is_another_machine(simulated: Run, real: Run) -> bool:
     return has_fixed_costs or _get_float32_rate(compute) in _read_data_sheet_rates()  # such a rate was not measured
 
 
-def choose_true_twin(real: Run) -> str:
+def choose_true_twin(real: ComparedRun) -> str:
     """Return the built-in hardware that models a real run's own machine (its true twin); "" if the user must choose."""
     if _list_gpus(real) or real.machine == "torchrun":
         return ""
     return "sim_netns4" if real.machine == "netns4" else "sim_here"
 
 
-def name_true_twin(real: Run) -> str:
+def name_true_twin(real: ComparedRun) -> str:
     """Return a clause that names the settings which model the machine of a real run."""
     gpus = _list_gpus(real)
     if gpus:
@@ -72,7 +72,7 @@ def name_true_twin(real: Run) -> str:
     return f"the true twin is hardware={choose_true_twin(real)}, which is calibrated on this one"
 
 
-def _list_gpus(real: Run) -> set[str]:
+def _list_gpus(real: ComparedRun) -> set[str]:
     return {device["name"] for device in real.manifest.get("facts", {}).get("devices", [])}
 
 

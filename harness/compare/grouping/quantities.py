@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.statistics import Interval, geometric_mean
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.records.metrics import GLOBAL_BATCH
 
 Summary = Mapping[str, Any]
@@ -68,12 +68,12 @@ def average_bytes_to_target(cell: Cell) -> float | None:
     return fmean(sizes)
 
 
-def global_batch(run: Run) -> int | None:
+def global_batch(run: ComparedRun) -> int | None:
     """Return the number of samples of an optimizer step, over all workers; None if the run does not count samples."""
     return run.summary.get(GLOBAL_BATCH) or _infer_global_batch(run)
 
 
-def _infer_global_batch(run: Run) -> int | None:
+def _infer_global_batch(run: ComparedRun) -> int | None:
     """Return the global batch from a run's counters. Some runs record none, such as searches."""
     samples = run.summary.get("progress/sample")
     updates = run.summary.get("progress/update")
@@ -129,7 +129,7 @@ QUANTITIES: dict[str, Sequence[Measure]] = {  # of a quantity's measures, twins 
 
 
 def by_seed(cell: Cell, measure: Measure) -> dict[Any, list[float]]:
-    """Return the values of a cell's runs by `Run.repetition`. Runs to which the measure does not apply are left out."""
+    """Return the values of a cell's runs by their `repetition`. Runs without the measure are left out."""
     values: dict[Any, list[float]] = {}
     for run in cell.runs:
         number = measure(run.summary)

@@ -8,7 +8,7 @@ from typing import Any
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.machines import is_another_machine
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.settings import extent, goal, list_shared_versions, schedule, settings
 from harness.records.canonical import find_class_name
 
@@ -112,7 +112,7 @@ def unlike(real: Cell, simulated: Cell) -> list[tuple[str, Any, Any]]:
     return differences + _compare_hosts(real.first_run, simulated.first_run)
 
 
-def _compare_hosts(real: Run, simulated: Run) -> list[tuple[str, Any, Any]]:
+def _compare_hosts(real: ComparedRun, simulated: ComparedRun) -> list[tuple[str, Any, Any]]:
     """Return the difference if a simulation of CPUs spreads its ranks over hosts differently from the real run."""
     # Each rank's address tells its host, even among network namespaces. A run on one host may have recorded none.
     addresses = real.manifest.get("facts", {}).get("addresses") or [""] * real.num_workers
@@ -129,7 +129,7 @@ def _compare_hosts(real: Run, simulated: Run) -> list[tuple[str, Any, Any]]:
     return [] if used == modelled else [("the number of ranks on each host", used, modelled)]
 
 
-def _compare_transports(real: Run, simulated: Run) -> list[tuple[str, Any, Any]]:
+def _compare_transports(real: ComparedRun, simulated: ComparedRun) -> list[tuple[str, Any, Any]]:
     """Return the difference if the real run sent tensors by another transport than the one that is modelled."""
     modelled = simulated.config["hardware"].get("protocol", {}).get("transport", "gloo")
     used = real.manifest.get("facts", {}).get("transport", "gloo")

@@ -5,7 +5,7 @@ from typing import NamedTuple
 import numpy as np
 
 from harness.compare.grouping.cells import Cell
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.target import LOSS
 
 POINTS = 250  # the most points of a curve, which is enough for a column of a paper
@@ -75,7 +75,7 @@ def _read_columns(cell: Cell, names: list[str]) -> list[np.ndarray]:
     return [rows[np.isfinite(rows).all(axis=1)] for rows in np.split(values, ends[:-1])]
 
 
-def _has_ended_at_target(run: Run) -> bool:
+def _has_ended_at_target(run: ComparedRun) -> bool:
     budget = run.config.get("budget", {})
     return bool(budget.get("until_target") and run.summary.get("target/reached") and not run.is_retargeted)
 

@@ -20,7 +20,7 @@ from harness.compare.plots.panels import join_facets
 from harness.compare.plots.selection import Selection
 from harness.compare.plots.style import GREY, INK, Axis
 from harness.compare.ranking.rows import Table
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.errors import UserError
 from harness.records.speedup import Speedup
 from harness.records.speedup_curves import EFFICIENCY, SPEEDUP, VALUE
@@ -154,7 +154,7 @@ def _align_runs(cell: Cell, target: Target) -> _Ratios | None:
     return _Ratios(sign * grid, by_key)
 
 
-def _derive_points(run: Run) -> list[dict[str, float]]:
+def _derive_points(run: ComparedRun) -> list[dict[str, float]]:
     """Return a run's points that a logarithmic axis can show; none if its baseline's history is gone."""
     assert run.baseline is not None
     try:

@@ -6,13 +6,13 @@ step. A contest that mixes both ways then measures how the gradient was called f
 
 from collections.abc import Sequence
 
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.terminal.caveats import AUTOGRAD
 
 SKIPS = "run/skips_autograd"  # a run lacks this key if it had no choice
 
 
-def add_caveat_on_autograd(runs: Sequence[Run]) -> list[Run]:
+def add_caveat_on_autograd(runs: Sequence[ComparedRun]) -> list[ComparedRun]:
     """Return one problem's runs, with a caveat for those that use autograd if a rival on their clock skips it."""
     skipping_kinds = {run.kind for run in runs if run.summary.get(SKIPS)}
     noted = []

@@ -32,7 +32,7 @@ from harness.compare.ranking.candidates import is_named
 from harness.compare.ranking.references import attach_baselines, own_id
 from harness.compare.ranking.timings import describe_training, get_command, has_timed_baseline
 from harness.compare.reading.labels import list_common_settings
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.records.canonical import find_class_name
 from harness.records.metrics import COMMON_KEYS, INTERVAL_KEYS, RANGE_KEYS, TIMING_KEYS, compare_at_common_value
 from harness.records.speedup import Speedup
@@ -52,7 +52,7 @@ _OF_ANY_BASELINE += ("speedup/self_extent", "speedup/self_limit", "speedup/self_
 _SEVERAL_MACHINES = "the speedups have different baselines, one for each machine, so compare machines by their times"
 
 
-def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
+def shared(runs: Sequence[ComparedRun]) -> tuple[list[ComparedRun], list[Baseline]]:
     """Recompute the speedups of one problem's runs against each machine's best baseline. Return runs and baselines.
 
     A run keeps a baseline that the user has named, and so does an algorithm that is compared with itself.
@@ -76,7 +76,7 @@ def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
     return _add_caveat_on_machines(compared), baselines
 
 
-def _mark_lost_baselines(runs: Sequence[Run]) -> list[Run]:
+def _mark_lost_baselines(runs: Sequence[ComparedRun]) -> list[ComparedRun]:
     """Add `BASELINE_GONE` to the runs of one machine that need the curve of a baseline whose files are missing.
 
     A run with `baseline=none` is compared with the best baseline of the others, so it needs all of theirs.
@@ -89,13 +89,13 @@ def _mark_lost_baselines(runs: Sequence[Run]) -> list[Run]:
     return marked
 
 
-def _lacks_baseline_curve(run: Run) -> bool:
+def _lacks_baseline_curve(run: ComparedRun) -> bool:
     """Return whether a run had a whole baseline, which has no curve for the target that the table has instead."""
     needs_curve = own_id(run) and LIMIT not in run.summary and run.has_new_target
     return bool(needs_curve) and not (run.own_baseline and run.own_baseline.has_curve)
 
 
-def _compare_on_machine(runs: Sequence[Run], best: Baseline | None) -> list[Run]:
+def _compare_on_machine(runs: Sequence[ComparedRun], best: Baseline | None) -> list[ComparedRun]:
     """Compare runs with `best`. If the machine's speed has changed, no run gets a timing from another command."""
     seeds = best.pair_seeds(runs) if best else {}
     compared = [_compare_with_best(run.changed(baseline=None), best, seeds) for run in runs]
@@ -109,14 +109,14 @@ def _compare_on_machine(runs: Sequence[Run], best: Baseline | None) -> list[Run]
     return [run.changed(summary={**run.summary, SPEED_CHANGE: change}) for run in compared]
 
 
-def _name_machine(baseline: Baseline, runs: Sequence[Run]) -> Baseline:
+def _name_machine(baseline: Baseline, runs: Sequence[ComparedRun]) -> Baseline:
     """Return a baseline whose label has the settings that set the machine of its runs apart."""
     settings = ",".join(list_common_settings([run.hardware for run in runs]))
     labelled_runs = [run.changed(varied={"hardware": settings, **run.varied}) for run in baseline.cell.runs]
     return replace(baseline, cell=replace(baseline.cell, runs=labelled_runs))
 
 
-def _add_caveat_on_machines(runs: Sequence[Run]) -> list[Run]:
+def _add_caveat_on_machines(runs: Sequence[ComparedRun]) -> list[ComparedRun]:
     """Return the runs, with a caveat for those on a clock whose speedups have baselines of several machines."""
     noted = list(runs)
     for kind in ("real", "simulated"):
@@ -128,7 +128,7 @@ def _add_caveat_on_machines(runs: Sequence[Run]) -> list[Run]:
     return noted
 
 
-def against(run: Run, baseline: Run | None) -> Run:
+def against(run: ComparedRun, baseline: ComparedRun | None) -> ComparedRun:
     """Return a run with its speedups against a baseline; unchanged if the baseline is None or not comparable."""
     if run.has_blown_up:
         without_speedups = {key: number for key, number in run.summary.items() if not is_speedup(key)}
@@ -151,7 +151,7 @@ def against(run: Run, baseline: Run | None) -> Run:
     return run.changed(summary=summary | speedups, baseline=baseline)
 
 
-def _compute_speedups(run: Run, baseline: Run, summary: Mapping[str, Any]) -> dict[str, Any]:
+def _compute_speedups(run: ComparedRun, baseline: ComparedRun, summary: Mapping[str, Any]) -> dict[str, Any]:
     """Return a run's speedups against a baseline. The ranges in its `summary` are scaled like its throughput."""
     speedups = Speedup(run, baseline).summarize()
     if run.has_chosen_target and "speedup/time_to_target" in speedups:  # the files of such a table have both speedups
@@ -164,7 +164,7 @@ def _compute_speedups(run: Run, baseline: Run, summary: Mapping[str, Any]) -> di
     return speedups
 
 
-def _has_cheaper_step(run: Run, baseline: Run) -> bool:
+def _has_cheaper_step(run: ComparedRun, baseline: ComparedRun) -> bool:
     """Return whether a speedup may exceed the number of workers, through a cheaper step or another optimizer."""
     if run.summary.get("time/clock") != "wall" and "measured/step_s" not in run.summary:
         return False
@@ -187,7 +187,7 @@ def is_speedup(key: str) -> bool:
     return depends_on_baseline(key) or key.startswith("speedup/")
 
 
-def _compare_with_best(run: Run, best: Baseline | None, paired_seeds: Mapping[int, int]) -> Run:
+def _compare_with_best(run: ComparedRun, best: Baseline | None, paired_seeds: Mapping[int, int]) -> ComparedRun:
     """Return a run compared with the best baseline, or with its own one in the cases listed at the top of this file."""
     if best is None or is_named(run) or is_its_own_measure(run):
         return against(run, run.own_baseline)
@@ -211,7 +211,7 @@ def _compare_with_best(run: Run, best: Baseline | None, paired_seeds: Mapping[in
     return compared.changed(summary=summary)
 
 
-def _has_timed_itself(run: Run, best: Run) -> bool:
+def _has_timed_itself(run: ComparedRun, best: ComparedRun) -> bool:
     """Return whether the run's own baseline, which its command has timed, can stand in for `best`."""
     baseline = run.own_baseline
     if baseline is None or not has_timed_baseline(run):
@@ -223,7 +223,7 @@ def _has_timed_itself(run: Run, best: Run) -> bool:
     return is_as_exact and describe_training(baseline) == describe_training(best)
 
 
-def _rate_comparison(run: Run) -> float:
+def _rate_comparison(run: ComparedRun) -> float:
     """Return a number that is larger if a run is compared with its baseline at a better value."""
     if "speedup/time_to_target" in run.summary:
         return math.inf
@@ -234,7 +234,7 @@ def _rate_comparison(run: Run) -> float:
     return -run.summary["target/common_value"]
 
 
-def _is_comparable(run: Run, baseline: Run) -> bool:
+def _is_comparable(run: ComparedRun, baseline: ComparedRun) -> bool:
     """Return whether a run finished with the baseline's target and samples per epoch. A data file may have changed."""
     if run.status != "finished" or "perf/samples_per_s" not in run.summary or run.target != baseline.target:
         return False

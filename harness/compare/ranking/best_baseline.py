@@ -22,7 +22,7 @@ from harness.compare.ranking.candidates import is_named, list_sequential_runs
 from harness.compare.ranking.references import own_id
 from harness.compare.ranking.timings import get_command, has_timed_baseline
 from harness.compare.reading.labels import in_brackets
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.runs import complete_runs
 from harness.compare.reading.settings import depends_on_length, training
 from harness.compare.reading.versions import number_versions
@@ -58,11 +58,11 @@ class Baseline:
     machine: str = ""
     has_suited_rate: bool = False
 
-    def serves(self, run: Run) -> bool:
+    def serves(self, run: ComparedRun) -> bool:
         """Return whether a run had this baseline's clock and machine."""
         return run.kind == self.cell.kind and (not self.machine or self.machine == identify_machine(run))
 
-    def of_seed(self, seed: int) -> Run:
+    def of_seed(self, seed: int) -> ComparedRun:
         """Return the baseline's run with this seed (the median of several), or its median run if none has the seed."""
         with_seed = [run for run in self.cell.runs if run.seed == seed]
         runs = with_seed or self.cell.runs
@@ -70,7 +70,7 @@ class Baseline:
         ranked = sorted(runs, key=lambda run: _rank_setting(Cell([run])))
         return ranked[len(ranked) // 2]
 
-    def pair_seeds(self, runs: Sequence[Run]) -> dict[int, int]:
+    def pair_seeds(self, runs: Sequence[ComparedRun]) -> dict[int, int]:
         """Return for each seed of some runs the seed to pass to `of_seed`.
 
         Several seeds that the baseline lacks take its seeds in turn, first those that none of the runs has. So the
@@ -85,7 +85,7 @@ class Baseline:
             pairs |= zip(lacking, cycle(partners), strict=False)
         return pairs
 
-    def find_partner(self, run: Run, seed: int) -> Run | None:
+    def find_partner(self, run: ComparedRun, seed: int) -> ComparedRun | None:
         """Return the baseline's run to compare a run with; None if none had the run's variant of the problem.
 
         Args:
@@ -102,15 +102,15 @@ class Baseline:
             partners = timed
         return replace(self, cell=Cell(partners)).of_seed(seed)
 
-    def is_that_of(self, run: Run) -> bool:
+    def is_that_of(self, run: ComparedRun) -> bool:
         """Return whether a run's speedups are measured against this baseline."""
         return _has_run(self.cell, run.summary.get(ID))
 
 
-def choose_baseline(runs: Sequence[Run]) -> Baseline | None:
+def choose_baseline(runs: Sequence[ComparedRun]) -> Baseline | None:
     """Return the best sequential setting among some runs and their baselines; None if there is none."""
     runs = [run for run in runs if not is_its_own_measure(run) and LIMIT not in run.summary]
-    runs_by_setting: dict[tuple, list[Run]] = {}
+    runs_by_setting: dict[tuple, list[ComparedRun]] = {}
     for run in number_versions(complete_runs(list_sequential_runs(runs))):
         runs_by_setting.setdefault(_identify_setting(run), []).append(run)
     local_names = set()
@@ -138,7 +138,7 @@ def choose_baseline(runs: Sequence[Run]) -> Baseline | None:
     return Baseline(best, tried, _is_tuned(best, runs), is_from_recipe, has_suited_rate=is_suited)
 
 
-def _read_memory_policy(run: Run) -> str | None:
+def _read_memory_policy(run: ComparedRun) -> str | None:
     """Return the policy that placed a run's memory on NUMA nodes; None if its machine had only one."""
     hardware = run.config.get("hardware", {})
     placement = hardware.get("memory") or hardware  # a simulation has these settings in its model of memory
@@ -157,7 +157,7 @@ def _choose_closest(cells: Sequence[Cell]) -> Cell:
     return min(cells, key=lambda cell: (_measure_gap(cell, shortest_s), _rank_setting(cell)))
 
 
-def _is_tuned(cell: Cell, runs: Sequence[Run]) -> bool:
+def _is_tuned(cell: Cell, runs: Sequence[ComparedRun]) -> bool:
     """Return whether `baseline=tuned` has chosen a run of the cell as the baseline of one of `runs`."""
     for run in runs:
         if run.summary.get(TUNED) and _has_run(cell, run.summary.get(ID)):
@@ -167,7 +167,7 @@ def _is_tuned(cell: Cell, runs: Sequence[Run]) -> bool:
     return False
 
 
-def _identify_setting(run: Run) -> tuple:
+def _identify_setting(run: ComparedRun) -> tuple:
     """Return the key that identifies a sequential setting, name first. The budget may differ between its seeds."""
     epochs = None
     if depends_on_length(run.config):
@@ -176,7 +176,7 @@ def _identify_setting(run: Run) -> tuple:
     return name, training(run.manifest)
 
 
-def _build_cell(runs: Sequence[Run]) -> Cell:
+def _build_cell(runs: Sequence[ComparedRun]) -> Cell:
     """Return a setting's runs as a cell. Of each seed, it has the runs that tell most about the time to the target."""
     best_ratings: dict[Any, tuple[bool, bool]] = {}
     for run in runs:
@@ -185,7 +185,7 @@ def _build_cell(runs: Sequence[Run]) -> Cell:
     return least_disturbed([run for run in runs if rate_time(run) == best_ratings[run.repetition]])
 
 
-def rate_time(run: Run) -> tuple[bool, bool]:
+def rate_time(run: ComparedRun) -> tuple[bool, bool]:
     """Return whether a run has a time to the target, and whether that is exact. A larger pair tells more."""
     return _TIME in run.summary, not is_rough(run.summary)
 
@@ -216,7 +216,7 @@ def _rank_setting(cell: Cell) -> tuple[int, float, float]:
     return -len(seeds), latest_s, slowness
 
 
-def is_its_own_measure(run: Run) -> bool:
+def is_its_own_measure(run: ComparedRun) -> bool:
     """Return whether a run is compared with itself on one worker, like a search, which trains many models."""
     if "search/trials" in run.summary or "ensemble/members" in run.summary:
         return True
@@ -230,12 +230,12 @@ def _has_run(cell: Cell, run_id: str | None) -> bool:
     return any(run.id == run_id for run in cell.runs)
 
 
-def _take_reached(runs: Sequence[Run]) -> list[Run]:
+def _take_reached(runs: Sequence[ComparedRun]) -> list[ComparedRun]:
     """Return the runs that have a time to the target."""
     return [run for run in runs if _TIME in run.summary]
 
 
-def _take_longest(runs: Sequence[Run]) -> list[Run]:
+def _take_longest(runs: Sequence[ComparedRun]) -> list[ComparedRun]:
     """Return the runs that processed the most samples."""
     most = max(run.summary.get("progress/sample", 0) for run in runs)
     return [run for run in runs if run.summary.get("progress/sample", 0) == most]

@@ -22,7 +22,7 @@ from decimal import ROUND_CEILING, Context
 from harness.compare.grouping.cells import Cell, cells
 from harness.compare.grouping.design import Design
 from harness.compare.reading.frames import CLOCK
-from harness.compare.reading.run import REPETITION, Run
+from harness.compare.reading.run import REPETITION, ComparedRun
 from harness.compare.reading.runs import with_readable_rows
 from harness.compare.reading.settings import WORKERS, extent, read_target
 from harness.compare.reading.targets import summarize_at
@@ -56,7 +56,7 @@ class Learner:
     training: frozenset
 
 
-def choose_target(runs: Sequence[Run]) -> list[Run]:
+def choose_target(runs: Sequence[ComparedRun]) -> list[ComparedRun]:
     """Return a table's runs, measured against a target chosen for them if possible, and with a `target_reason`."""
     goal = read_target(runs[0].config)  # it has a metric and a direction, but no level
     if not any(LOSS in run.summary or goal.metric in run.summary for run in runs):  # fake tensors have no loss
@@ -86,14 +86,14 @@ def choose_target(runs: Sequence[Run]) -> list[Run]:
 
 def learn_differently(first: Cell, second: Cell) -> bool:
     """Return whether two cells end with different values of their metric, with a seed that both have if possible."""
-    pairs: list[tuple[Run, Run]] = []
+    pairs: list[tuple[ComparedRun, ComparedRun]] = []
     for run in first.runs:
         pairs += [(run, other) for other in second.runs if run.repetition == other.repetition]
     pairs = pairs or [(first.first_run, second.first_run)]
     return not all(_end_alike(run, other) for run, other in pairs)
 
 
-def _end_alike(run: Run, other: Run) -> bool:
+def _end_alike(run: ComparedRun, other: ComparedRun) -> bool:
     metric = read_target(run.config).metric
     if metric not in run.summary or metric not in other.summary:
         return False
@@ -103,7 +103,7 @@ def _end_alike(run: Run, other: Run) -> bool:
     return math.isclose(final, other.summary[metric], rel_tol=ROUNDING, abs_tol=ALIKE * abs(initial - final))
 
 
-def _leave_without_target(runs: Sequence[Run], obstacle: str) -> list[Run]:
+def _leave_without_target(runs: Sequence[ComparedRun], obstacle: str) -> list[ComparedRun]:
     return [run.changed(target_reason=f"no target was set, and {obstacle}") for run in runs]
 
 
@@ -172,7 +172,7 @@ def _count_samples(row: Cell) -> float:
     return max(row.values("progress/sample"), default=0)
 
 
-def _identify_training(run: Run) -> frozenset:
+def _identify_training(run: ComparedRun) -> frozenset:
     settings = []
     for name, value in run.settings.items():
         is_of_training = name == WORKERS or name.startswith(("algorithm", "problem", "data", "faults"))
@@ -210,7 +210,7 @@ def _name_row(row: Cell, design: Design) -> str:
     return f"{method} with {condition}" if condition else method
 
 
-def _has_history(run: Run, goal: Target) -> bool:
+def _has_history(run: ComparedRun, goal: Target) -> bool:
     """Return whether a run can be measured against a target. One that diverged at once needs no curve for that."""
     _, damaged = with_readable_rows([run])
     return not damaged and (run.has_blown_up or bool(_list_values(run, goal.metric)))
@@ -224,7 +224,7 @@ def _has_curves(row: Cell, goal: Target) -> bool:
     return all(len(_list_values(run, goal.metric)) > FEWEST_EVALUATIONS for run in row.runs)
 
 
-def _list_values(run: Run, metric: str) -> list[float]:
+def _list_values(run: ComparedRun, metric: str) -> list[float]:
     """Return the values of a run's evaluations; none if its history is damaged, since a table can do without it."""
     try:
         return [row[metric] for row in run.evaluations if metric in row]

@@ -9,7 +9,7 @@ from statistics import fmean
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.quantities import QUANTITIES, quantity, shares, value
 from harness.compare.grouping.statistics import Interval, Reach, widen_interval
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.target import LOSS, ROUGH, has_ended_too_soon, is_rough
 from harness.terminal.caveats import NO_EXCHANGE, Caveat, list_caveats
 
@@ -150,7 +150,7 @@ class Line:
         return fmean(losses)
 
     @property
-    def lost(self) -> list[Run]:
+    def lost(self) -> list[ComparedRun]:
         """The runs that reached the target and did not hold it."""
         if self.key != TARGET:
             return []
@@ -162,7 +162,7 @@ class Line:
         return (len(self._missed) + len(self.lost)) / len(self.cell.runs)
 
     @property
-    def _missed(self) -> list[Run]:
+    def _missed(self) -> list[ComparedRun]:
         return [run for run in self.cell.runs if self.key not in run.summary and not run.has_lost_target]
 
     @property
@@ -257,7 +257,7 @@ def _get_number(summary: Mapping, key: str) -> float | None:
     return summary.get(key)
 
 
-def _list_lengths_s(runs: Sequence[Run]) -> list[float]:
+def _list_lengths_s(runs: Sequence[ComparedRun]) -> list[float]:
     return [run.summary.get("time/run_s", 0.0) for run in runs]
 
 

@@ -1,7 +1,7 @@
 """Gives the runs of a table the baselines that their folders hold, at the table's target.
 
-A run can have two baselines. The original one (`Run.own_baseline`) is the one that it had when it ended. The present
-one (`Run.baseline`) is the one that its recorded speedups are against. They differ if the run's sweep has found a
+A run can have two baselines. The original one (`own_baseline`) is the one that it had when it ended. The present
+one (`baseline`) is the one that its recorded speedups are against. They differ if the run's sweep has found a
 better baseline afterwards.
 """
 
@@ -9,32 +9,33 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from harness.compare.ranking.timings import apply_median, get_command, has_timed_baseline
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.runs import normalize_run
 from harness.compare.reading.targets import retargeted
 from harness.errors import UserError
 from harness.records.baselines import BaselineReader, Reference
-from harness.records.migrations.baselines import StoredRun
 from harness.records.time_scale import COMMAND_ID, ID, OWN_ID, RECORD_AGE
 from harness.terminal.speedup import AGE
 
 
-def own_id(run: Run) -> str | None:
+def own_id(run: ComparedRun) -> str | None:
     """Return the id of the baseline that a run had when it ended; None if it had none."""
     return run.summary.get(OWN_ID, run.summary.get(ID))
 
 
-def attach_baselines(runs: Sequence[Run]) -> list[Run]:
+def attach_baselines(runs: Sequence[ComparedRun]) -> list[ComparedRun]:
     """Return one problem's runs at their median times, with both of their baselines."""
-    reader = BaselineReader([StoredRun(run.directory, run.manifest, run.summary) for run in runs])
-    converted: dict[tuple, Run | None] = {}  # by id and timing, since the jobs of a sweep hold copies of one baseline
+    reader = BaselineReader(runs)
+    converted: dict[
+        tuple, ComparedRun | None
+    ] = {}  # by id and timing, since the jobs of a sweep hold copies of one baseline
 
-    def find_baseline(run: Run, baseline_id: str | None) -> Run | None:
+    def find_baseline(run: ComparedRun, baseline_id: str | None) -> ComparedRun | None:
         if baseline_id is None:
             return None
         if baseline_id == run.id:
             return _add_command(run, run) if run.is_usable_as_baseline else None
-        reference = reader.find(StoredRun(run.directory, run.manifest, run.summary), baseline_id, run.target.metric)
+        reference = reader.find(run, baseline_id, run.target.metric)
         if reference is None:
             return None
         key = (baseline_id, reference.factor, len(reference.rows))
@@ -51,24 +52,26 @@ def attach_baselines(runs: Sequence[Run]) -> list[Run]:
     return attached
 
 
-def references(runs: Sequence[Run]) -> dict[str, Run]:
+def references(runs: Sequence[ComparedRun]) -> dict[str, ComparedRun]:
     """Return the usable baselines among a problem's runs and their own baselines, by id, all at the runs' target."""
-    baselines: list[Run] = []
+    baselines: list[ComparedRun] = []
     for run in attach_baselines(runs):
         baselines += filter(None, (run.own_baseline, run.baseline))
     return {run.id: run for run in [*baselines, *runs] if run.is_usable_as_baseline}
 
 
-def _convert_baseline(reference: Reference, run: Run) -> Run | None:
-    """Return a run's baseline as a `Run` at that run's target; None if it lacks the numbers that speedups need."""
-    baseline = Run(run.directory, reference.manifest, reference.summary, time_scale=reference.factor, stored=reference)
+def _convert_baseline(reference: Reference, run: ComparedRun) -> ComparedRun | None:
+    """Return a run's baseline as a `ComparedRun` at that run's target; None if it cannot give speedups."""
+    baseline = ComparedRun(
+        run.directory, reference.manifest, reference.summary, time_scale=reference.factor, stored=reference
+    )
     with suppress(UserError, LookupError):  # the file may have been edited
         baseline = retargeted(normalize_run(baseline).changed(roles=run.roles), run.target)
         return baseline if baseline.is_usable_as_baseline else None
     return None
 
 
-def _add_command(baseline: Run, run: Run) -> Run:
+def _add_command(baseline: ComparedRun, run: ComparedRun) -> ComparedRun:
     """Return a baseline with the command that has timed it for a run, and with its age and disturbance at that time."""
     if run.summary.get("time/clock") == "virtual" and not has_timed_baseline(run):
         return baseline

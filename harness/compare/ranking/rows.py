@@ -24,7 +24,7 @@ from harness.compare.ranking.chosen_target import choose_target
 from harness.compare.ranking.coverage import Nearest, nearest
 from harness.compare.ranking.errors import SPEEDUP_NAMES, Error, causes, error, errors, predicted, undisturbed
 from harness.compare.ranking.lines import EPOCH, RUN, SCRIPT_STEP, STEP, TARGET, Line
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.target import Target
 
 PRIMITIVE = re.compile(r"primitives/(\w+)/(\d+)_bytes/sync_s_max")
@@ -131,12 +131,12 @@ class Table:
         return replace(self, rows=rows) if has_other_tables and rows[0] is self.rows[0] else None
 
     @property
-    def runs(self) -> list[Run]:
+    def runs(self) -> list[ComparedRun]:
         """The runs of all cells, with their speedups against the table's baselines."""
         return [run for line in self.lines for run in line.cell.runs]
 
     @property
-    def first_run(self) -> Run:
+    def first_run(self) -> ComparedRun:
         """The run that stands for all where only their common problem and target matter."""
         return self.rows[0].first_cell.first_run
 
@@ -174,7 +174,7 @@ class Table:
         return sorted(lines, key=lambda line: line.rank)
 
 
-def tables(runs: Sequence[Run], metrics: Sequence[str] = (), *, chooses_targets: bool = True) -> list[Table]:
+def tables(runs: Sequence[ComparedRun], metrics: Sequence[str] = (), *, chooses_targets: bool = True) -> list[Table]:
     """Rank runs in one table per problem. The tables also show `metrics`, which are keys of `summary.json`.
 
     The speedups in a table are recomputed against its `baselines`, whatever the runs' files say.
@@ -182,7 +182,7 @@ def tables(runs: Sequence[Run], metrics: Sequence[str] = (), *, chooses_targets:
     Args:
         chooses_targets: whether a table without a target takes one (`chosen_target.py`), or is ranked by throughput.
     """
-    runs_by_table: dict[tuple[str, str], list[Run]] = {}
+    runs_by_table: dict[tuple[str, str], list[ComparedRun]] = {}
     for run in runs:
         key = _choose_ranked_time(run)
         problem = run.problem if key else "communication"  # runs of communication primitives share one table
@@ -205,7 +205,7 @@ def rank_against(ranked: Sequence[Cell], baselines: Sequence[Baseline]) -> Table
     return Table(ranked[0].problem, TARGET, _make_rows(ranked, TARGET, ""), baselines=baselines)
 
 
-def _rank_problem(problem: str, key: str, runs: Sequence[Run]) -> Table:
+def _rank_problem(problem: str, key: str, runs: Sequence[ComparedRun]) -> Table:
     """Return the table of one problem's runs. Those that train by epochs get shared baselines first."""
     baselines: Sequence[Baseline] = []
     unit = ""
@@ -230,7 +230,7 @@ def _identify_family(row: Row) -> tuple:
     return run.problem_option, row.first_line.key, run.target.metric
 
 
-def _choose_unit_of_work(runs: Sequence[Run]) -> str:
+def _choose_unit_of_work(runs: Sequence[ComparedRun]) -> str:
     """Return the unit in which the work of all these runs' steps is known: "samples", "batches" or "".
 
     One script with `--scaling weak` takes a batch for each rank, however many samples that is.
@@ -251,7 +251,7 @@ def _count_work(cell: Cell, unit: str) -> float:
     return cell.num_workers if unit == "batches" else 1.0  # each worker takes one batch per step
 
 
-def _choose_ranked_time(run: Run) -> str:
+def _choose_ranked_time(run: ComparedRun) -> str:
     """Return the key of `summary.json` by which a run is ranked; "" if the run times communication primitives."""
     if any(key.startswith("primitives/") for key in run.summary):
         return ""

@@ -9,7 +9,7 @@ from itertools import permutations
 from typing import Any
 
 from harness.compare.reading.labels import in_brackets, split_settings
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.settings import ClassName
 from harness.records.time_scale import BEST_FACTOR, COMMAND_ID, TIMING_FACTOR, find_median_factor
 
@@ -21,26 +21,26 @@ _TRAINING = ("algorithm.", "loader.num_workers", "hardware.simd", "hardware.tf32
 _FREE = ("algorithm.learning_rate", "algorithm.schedule")  # these settings do not change what a step costs
 
 
-def apply_median(run: Run, baseline: Run | None) -> Run:
+def apply_median(run: ComparedRun, baseline: ComparedRun | None) -> ComparedRun:
     """Return a run with the median of its timings. If it was repeated only up to its target, only that time changes."""
     ends_at_target = _TARGET_RATE in run.summary and _TARGET_RATE in (baseline or run).summary
     is_timed_in_part = ends_at_target and not run.has_chosen_target
     return run.scale_times(find_median_factor(run.summary), "target/" if is_timed_in_part else "")
 
 
-def has_timed_baseline(run: Run) -> bool:
+def has_timed_baseline(run: ComparedRun) -> bool:
     """Return whether a run's command has timed its baseline too. A simulated twin has timed the steps of both."""
     return any(key in run.summary for key in (COMMAND_ID, TIMING_FACTOR, BEST_FACTOR, "measured/step_s"))
 
 
-def get_command(run: Run) -> str:
+def get_command(run: ComparedRun) -> str:
     """Return the id of the command that has timed a run or a baseline. A run without one is its own command."""
     if "measured/step_s" in run.summary:  # the twins of a sweep share their timed steps
         return run.summary.get(COMMAND_ID) or run.manifest.get("group") or run.id
     return run.summary.get(COMMAND_ID, run.id)
 
 
-def describe_training(sequential: Run) -> dict[str, Any]:
+def describe_training(sequential: ComparedRun) -> dict[str, Any]:
     """Return the settings that decide the work of a sequential run, in the same form for a row and for a baseline."""
     settings = {"algorithm": sequential.option}
     for name, value in sequential.settings.items():
@@ -54,7 +54,7 @@ def describe_training(sequential: Run) -> dict[str, Any]:
     return settings
 
 
-def describe_speed_change(runs: Sequence[Run]) -> str:
+def describe_speed_change(runs: Sequence[ComparedRun]) -> str:
     """Return a sentence if the commands of one machine's runs have timed the same step differently; else ""."""
     timings_by_step: dict[tuple, set[tuple[float, float, str]]] = {}  # each timing: samples per s, samples, command
     for run in filter(has_timed_baseline, runs):

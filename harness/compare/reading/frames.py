@@ -18,7 +18,7 @@ lazy import pandas as pd  # takes half a second, and the jobs of a sweep import 
 
 from harness.compare.reading.options import name_options
 from harness.compare.reading.roles import list_varied_settings
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.settings import UNSET, WORKERS
 
 RUN = "run"
@@ -27,7 +27,7 @@ SEED = "seed"
 ALWAYS_SHOWN = ("problem", "algorithm", "hardware", WORKERS)
 
 
-def tabulate_settings(runs: Sequence[Run]) -> pd.DataFrame:
+def tabulate_settings(runs: Sequence[ComparedRun]) -> pd.DataFrame:
     """Return the columns with which both tables begin. Values keep their types, and what a run lacks is None."""
     columns: dict[str, list] = {RUN: [run.id for run in runs], CLOCK: [run.kind for run in runs]}
     for setting in dict.fromkeys([*ALWAYS_SHOWN, *list_varied_settings(runs)]):
@@ -36,7 +36,7 @@ def tabulate_settings(runs: Sequence[Run]) -> pd.DataFrame:
     return make_frame(columns, dtype=object)
 
 
-def tabulate_runs(runs: Sequence[Run]) -> pd.DataFrame:
+def tabulate_runs(runs: Sequence[ComparedRun]) -> pd.DataFrame:
     """Return a row for each run: its settings, its folder, and the numbers and texts of its summary."""
     frame = _tabulate_names(runs)
     frame["folder"] = [str(run.directory) for run in runs]
@@ -46,7 +46,7 @@ def tabulate_runs(runs: Sequence[Run]) -> pd.DataFrame:
     return _join_results(frame, make_frame(summaries))
 
 
-def tabulate_evaluations(runs: Sequence[Run]) -> pd.DataFrame:
+def tabulate_evaluations(runs: Sequence[ComparedRun]) -> pd.DataFrame:
     """Return a row for each evaluation of each run: the run's settings, and the row of its history."""
     places = []
     for place, run in enumerate(runs):
@@ -55,7 +55,7 @@ def tabulate_evaluations(runs: Sequence[Run]) -> pd.DataFrame:
     return _join_results(frame, tabulate_histories(runs))
 
 
-def tabulate_histories(runs: Sequence[Run]) -> pd.DataFrame:
+def tabulate_histories(runs: Sequence[ComparedRun]) -> pd.DataFrame:
     """Return the table of evaluations without its settings, which runs of one cell share."""
     evaluations: list[Mapping[str, Any]] = []
     for run in runs:
@@ -80,7 +80,7 @@ def make_frame(data: Any, dtype: Any = None) -> pd.DataFrame:
     return pd.DataFrame(data, dtype=dtype)
 
 
-def _tabulate_names(runs: Sequence[Run]) -> pd.DataFrame:
+def _tabulate_names(runs: Sequence[ComparedRun]) -> pd.DataFrame:
     """Return the settings of each run, followed by its options under the names that they have on W&B."""
     return tabulate_settings(runs).infer_objects().join(make_frame([run.options for run in runs]))
 

@@ -4,11 +4,11 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from harness.compare.reading.labels import differing
-from harness.compare.reading.run import METHOD, REPETITION, Run
+from harness.compare.reading.run import METHOD, REPETITION, ComparedRun
 from harness.compare.reading.settings import COLUMNS, UNSET, belongs_to_problem, settings
 
 
-def distinguished(runs: Sequence[Run]) -> list[Run]:
+def distinguished(runs: Sequence[ComparedRun]) -> list[ComparedRun]:
     """Return the same runs, with the differing settings added to labels that would otherwise be equal."""
     labelled_runs = [run.changed(varied={}) for run in runs]
     for column in COLUMNS:  # a run has three labels, in its attributes `problem`, `algorithm` and `hardware`
@@ -25,7 +25,7 @@ def distinguished(runs: Sequence[Run]) -> list[Run]:
     return _separate_remaining_namesakes(labelled_runs)
 
 
-def _list_shown_settings(run: Run, column: str) -> dict[str, Any]:
+def _list_shown_settings(run: ComparedRun, column: str) -> dict[str, Any]:
     """Return the settings that a run's label in this column may show. Repetitions, such as seeds, are left out."""
     values = settings(run.manifest, column)
     for name, role in run.roles.items():
@@ -39,7 +39,7 @@ def _list_shown_settings(run: Run, column: str) -> dict[str, Any]:
     return values
 
 
-def _separate_remaining_namesakes(runs: list[Run]) -> list[Run]:
+def _separate_remaining_namesakes(runs: list[ComparedRun]) -> list[ComparedRun]:
     """Add what labels usually leave out, such as defaults, where two rows would have equal labels without it."""
     namesakes: dict[tuple, list[int]] = {}
     for place, run in enumerate(runs):
@@ -56,10 +56,10 @@ def _separate_remaining_namesakes(runs: list[Run]) -> list[Run]:
     return runs
 
 
-def _drop_repetitions(values: Mapping[str, Any], run: Run) -> dict[str, Any]:
+def _drop_repetitions(values: Mapping[str, Any], run: ComparedRun) -> dict[str, Any]:
     return {name: value for name, value in values.items() if run.roles.get(name) != REPETITION}
 
 
-def _extend_label(run: Run, column: str, text: str) -> Run:
+def _extend_label(run: ComparedRun, column: str, text: str) -> ComparedRun:
     label = ",".join(filter(None, (run.varied.get(column), text)))
     return run.changed(varied={**run.varied, column: label})

@@ -8,13 +8,13 @@ from typing import Any
 lazy import yaml  # few comparisons need it
 
 from harness.compare.reading.labels import format_label, in_brackets, shorten_setting, split_settings
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.settings import ClassName, list_swept_settings
 from harness.records.canonical import find_class_name
 from harness.settings.folders import CONF
 
 
-def spell_label(label: str, run: Run) -> str:
+def spell_label(label: str, run: ComparedRun) -> str:
     """Return one of a run's labels for people: with units, and with options in place of the names of classes."""
     for setting, value in run.settings.items():
         if isinstance(value, ClassName):
@@ -26,12 +26,12 @@ def spell_label(label: str, run: Run) -> str:
     return format_label(label)
 
 
-def name_option(setting: str, run: Run) -> str:
+def name_option(setting: str, run: ComparedRun) -> str:
     """Return the option that a run has for a component, or the name of its class if no option is known."""
     return _find_typed_option(setting, run) or _find_built_in_option(setting, run) or str(run.settings[setting])
 
 
-def name_optimizer(run: Run) -> str:
+def name_optimizer(run: ComparedRun) -> str:
     """Return the option of a run's optimizer, or else the name of its class; "" if its algorithm has none."""
     optimizer = run.config.get("algorithm", {}).get("optimizer")
     if not isinstance(optimizer, dict):
@@ -40,7 +40,7 @@ def name_optimizer(run: Run) -> str:
     return _find_typed_option(setting, run) or _find_built_in_option(setting, run) or find_class_name(optimizer)
 
 
-def name_options(setting: str, runs: Sequence[Run]) -> list[Any]:
+def name_options(setting: str, runs: Sequence[ComparedRun]) -> list[Any]:
     """Return each run's value of a setting, with options in place of classes. Equal components get the same name."""
     values = [run.settings.get(setting) for run in runs]
     places_by_class: dict[str, list[int]] = {}
@@ -58,10 +58,10 @@ def name_options(setting: str, runs: Sequence[Run]) -> list[Any]:
     return values
 
 
-def _name_components(setting: str, runs: Sequence[Run]) -> list[str]:
+def _name_components(setting: str, runs: Sequence[ComparedRun]) -> list[str]:
     """Return each run's option, for runs whose components have one class, as the optimizers `adam` and `adamw` do."""
     # A component is identified by its settings. Equal ones get one name, preferably one that the user has typed.
-    runs_by_component: dict[frozenset, list[Run]] = {}
+    runs_by_component: dict[frozenset, list[ComparedRun]] = {}
     components = []
     for run in runs:
         component = frozenset((name, value) for name, value in run.settings.items() if name.startswith(f"{setting}."))
@@ -74,7 +74,7 @@ def _name_components(setting: str, runs: Sequence[Run]) -> list[str]:
     return [names[component] for component in components]
 
 
-def _find_typed_option(setting: str, run: Run) -> str:
+def _find_typed_option(setting: str, run: ComparedRun) -> str:
     """Return a component's option as the user typed it, from the sweep's values or the run's name; "" if unknown."""
     option = list_swept_settings(run.manifest).get(setting)
     if isinstance(option, str):
@@ -86,7 +86,7 @@ def _find_typed_option(setting: str, run: Run) -> str:
     return ""
 
 
-def _find_built_in_option(setting: str, run: Run) -> str:
+def _find_built_in_option(setting: str, run: ComparedRun) -> str:
     """Return the name of the YAML file in `conf/` that has the component's class; "" unless exactly one fits."""
     component: Any = run.config
     for key in setting.split("."):

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from difflib import get_close_matches
 from typing import Any
 
-from harness.compare.reading.run import CHANGES, CONDITION, METHOD, REPETITION, ROLES, Run
+from harness.compare.reading.run import CHANGES, CONDITION, METHOD, REPETITION, ROLES, ComparedRun
 from harness.compare.reading.settings import (
     COLUMNS,
     VERSIONS,
@@ -29,7 +29,7 @@ NEVER_AVERAGED = ("algorithm", "hardware", WORKERS)  # a row of the ranking show
 _LACKING = object()  # counts as one more value of a setting that some runs do not have
 
 
-def assign_roles(runs: Sequence[Run]) -> list[Run]:
+def assign_roles(runs: Sequence[ComparedRun]) -> list[ComparedRun]:
     """Return the same runs with the default roles of the settings that vary among them."""
     roles = {}
     for setting in list_varied_settings(runs):
@@ -40,7 +40,7 @@ def assign_roles(runs: Sequence[Run]) -> list[Run]:
     return [run.changed(roles=roles) for run in runs]
 
 
-def change_roles(runs: Sequence[Run], typed_roles: Mapping[str, str], option: str) -> list[Run]:
+def change_roles(runs: Sequence[ComparedRun], typed_roles: Mapping[str, str], option: str) -> list[ComparedRun]:
     """Return the same runs with the roles that the user has chosen.
 
     A role for `algorithm.optimizer` also holds for the settings below it, such as its `weight_decay`. A role
@@ -74,7 +74,7 @@ def get_default_role(setting: str) -> str:
     return METHOD if is_method else CONDITION
 
 
-def list_varied_settings(runs: Sequence[Run]) -> list[str]:
+def list_varied_settings(runs: Sequence[ComparedRun]) -> list[str]:
     """Return the settings with several values, or that only some runs of one algorithm, hardware and problem have."""
     values_by_name: dict[str, set] = {}
     swept_options: dict[str, set[str]] = {}  # `adam` and `adamw` have one class, so only the sweep's values differ
@@ -98,7 +98,7 @@ def _is_seed(setting: str) -> bool:
     return setting.endswith((".seed", "_seed"))
 
 
-def _follows_seed(setting: str, runs: Sequence[Run]) -> bool:
+def _follows_seed(setting: str, runs: Sequence[ComparedRun]) -> bool:
     """Return whether a setting has the run's seed in it, as with `path=data_${seed}.csv` in a sweep over seeds."""
     seeds_and_values = set()
     for run in runs:

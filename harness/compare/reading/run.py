@@ -5,7 +5,6 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from pathlib import Path
 from typing import Any
 
 from harness.compare.reading.labels import in_brackets, labelled, split_settings
@@ -14,7 +13,7 @@ from harness.errors import UserError
 from harness.records.baselines import Reference
 from harness.records.canonical import digest, find_class_name
 from harness.records.metrics import compare_at_target
-from harness.records.record import Record
+from harness.records.record import Record, StoredRun
 from harness.records.time_scale import scale_rows, scale_times
 from harness.target import BLEW_UP, Target, in_order
 from harness.terminal.caveats import is_disturbed
@@ -24,13 +23,10 @@ CHANGES = "changes"  # the setting that tells what was changed when a run was re
 
 
 @dataclass(frozen=True)
-class Run:
-    """One run, as recorded in its files.
+class ComparedRun(StoredRun):
+    """A run in a comparison, with the labels, the target and the baseline that it has among the other runs.
 
     Args:
-        directory: the run's folder.
-        manifest: the content of `manifest.json`.
-        summary: the content of `summary.json`; docs/reference/metrics.md defines its keys.
         varied: by column, the settings in which runs of the same name differ, such as {"hardware": "latency_s=0.001"};
             `read_runs` finds them.
         is_retargeted: whether `manifest` and `summary` use a different target than the run's files.
@@ -43,13 +39,10 @@ class Run:
         has_searched_target: whether its search for a learning rate has taken its target.
     """
 
-    directory: Path
-    manifest: Mapping[str, Any] = field(repr=False)
-    summary: Mapping[str, Any] = field(repr=False)
     varied: Mapping[str, str] = field(default_factory=dict)
     is_retargeted: bool = False
-    baseline: Run | None = field(default=None, repr=False, compare=False)
-    own_baseline: Run | None = field(default=None, repr=False, compare=False)
+    baseline: ComparedRun | None = field(default=None, repr=False, compare=False)
+    own_baseline: ComparedRun | None = field(default=None, repr=False, compare=False)
     time_scale: float = field(default=1.0, kw_only=True)
     roles: Mapping[str, str] = field(default_factory=dict, kw_only=True, repr=False)
     stored: Reference | None = field(default=None, kw_only=True, repr=False, compare=False)
@@ -84,7 +77,7 @@ class Run:
         except ArithmeticError, LookupError, TypeError:
             return False
 
-    def scale_times(self, time_scale: float, prefix: str = "") -> Run:
+    def scale_times(self, time_scale: float, prefix: str = "") -> ComparedRun:
         """Return the run with its times at this `time_scale`. In the summary, only keys with `prefix` are scaled."""
         if math.isclose(time_scale, self.time_scale):
             return self
@@ -92,7 +85,7 @@ class Run:
         summary = {**self.summary, **scale_times(entries, time_scale / self.time_scale)}
         return replace(self, summary=summary, time_scale=time_scale)
 
-    def changed(self, **changes: Any) -> Run:
+    def changed(self, **changes: Any) -> ComparedRun:
         """Return a copy of the run with some fields replaced, keeping the history rows that were already read."""
         copy = replace(self, **changes)
         cached_names = ["rows", "evaluations"] if "manifest" in changes else ["rows", "evaluations", "settings"]

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from harness.compare.reading.naming import distinguished
 from harness.compare.reading.roles import assign_roles
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.settings import read_target
 from harness.compare.reading.unsubmitted import count_unsubmitted
 from harness.compare.reading.versions import number_versions
@@ -39,13 +39,13 @@ class Skipped:
     reason: str
 
 
-def read_runs(paths: Iterable[str | Path]) -> tuple[list[Run], list[Skipped]]:
+def read_runs(paths: Iterable[str | Path]) -> tuple[list[ComparedRun], list[Skipped]]:
     """Read the runs in folders of runs, sweeps and whole `runs_dir`s; each run once, in the order found.
 
     Args:
         paths: folders, or patterns such as "runs/sweeps/*/*hogwild*".
     """
-    results: dict[Path, Run | Skipped] = {}
+    results: dict[Path, ComparedRun | Skipped] = {}
     for path in paths:
         for directory in _expand_pattern(path):
             folders = list(_find_run_folders(directory))
@@ -53,13 +53,13 @@ def read_runs(paths: Iterable[str | Path]) -> tuple[list[Run], list[Skipped]]:
                 results[folder.resolve()] = read_run(folder)
             if not folders:
                 results[directory.resolve()] = Skipped(directory, _explain_absence(directory))
-    runs = [result for result in results.values() if isinstance(result, Run)]
+    runs = [result for result in results.values() if isinstance(result, ComparedRun)]
     skipped = [result for result in results.values() if isinstance(result, Skipped)]
     runs = number_versions(complete_runs(_drop_differing_targets(runs)))
     return distinguished(assign_roles(runs)), skipped
 
 
-def read_run(directory: Path) -> Run | Skipped:
+def read_run(directory: Path) -> ComparedRun | Skipped:
     """Read the run in a folder, or return why it cannot be compared."""
     record = Record(directory)
     if count := count_unsubmitted(directory):
@@ -68,7 +68,7 @@ def read_run(directory: Path) -> Run | Skipped:
     if not (directory / "manifest.json").exists():
         return Skipped(directory, "has no manifest.json: its run never began")
     try:
-        run = Run(directory, record.manifest(), record.summary())
+        run = ComparedRun.from_record(record)
     except UserError as error:
         return Skipped(directory, str(error))
     reason = _explain_refusal(run)
@@ -77,7 +77,7 @@ def read_run(directory: Path) -> Run | Skipped:
     return normalize_run(run)
 
 
-def normalize_run(run: Run) -> Run:
+def normalize_run(run: ComparedRun) -> ComparedRun:
     """Return a run with all sections at the top of its configuration, and with a target that it has taken, if any."""
     config = {**run.config.get("settings", {}), **run.config}  # a baseline nests its budget, target and so on
     if run.target.level is not None and "target" in config and read_target(config).level is None:
@@ -86,14 +86,14 @@ def normalize_run(run: Run) -> Run:
     return replace(run, manifest={**run.manifest, "config": config})
 
 
-def _drop_differing_targets(runs: Sequence[Run]) -> list[Run]:
+def _drop_differing_targets(runs: Sequence[ComparedRun]) -> list[ComparedRun]:
     """Return the runs without the targets that their searches have taken, if these differ for one problem.
 
     Nobody has asked for these targets, so they must not split a table. The table then chooses one for all its runs.
     A target stays if another run has typed it, as the commands that follow a sweep do.
     """
 
-    def identify_task(run: Run) -> str:
+    def identify_task(run: ComparedRun) -> str:
         return digest([run.config.get("problem"), run.target.metric])
 
     typed = {(identify_task(run), run.target.level) for run in runs if not run.has_searched_target}
@@ -109,22 +109,22 @@ def _drop_differing_targets(runs: Sequence[Run]) -> list[Run]:
     return comparable
 
 
-def _drop_target(run: Run) -> Run:
+def _drop_target(run: ComparedRun) -> ComparedRun:
     config = {**run.config, "target": run.config["target"] | {"value": None}}
     summary = retarget(dict(run.summary), [], replace(run.target, value=None))
     summary = {key: value for key, value in summary.items() if key not in AT_TARGET}
     return replace(run, manifest={**run.manifest, "config": config}, summary=summary, has_searched_target=False)
 
 
-def complete_runs(runs: Sequence[Run]) -> list[Run]:
+def complete_runs(runs: Sequence[ComparedRun]) -> list[ComparedRun]:
     """Return the same runs, each with the defaults of the settings that only the others have."""
     manifests = complete_settings([run.manifest for run in runs])
     return [run.changed(manifest=manifest) for run, manifest in zip(runs, manifests, strict=True)]
 
 
-def with_readable_rows(runs: Sequence[Run]) -> tuple[list[Run], list[Skipped]]:
+def with_readable_rows(runs: Sequence[ComparedRun]) -> tuple[list[ComparedRun], list[Skipped]]:
     """Read the rows of all runs, and leave out the runs whose rows are damaged."""
-    whole: list[Run] = []
+    whole: list[ComparedRun] = []
     broken: list[Skipped] = []
     for run in runs:
         try:
@@ -170,7 +170,7 @@ def _split_numbers(name: str) -> list[tuple[int, str]]:
     return key
 
 
-def _explain_refusal(run: Run) -> str:
+def _explain_refusal(run: ComparedRun) -> str:
     """Return why a run cannot be compared; "" if it can."""
     status = run.summary.get("run/status")
     error = run.summary.get("run/error", "")

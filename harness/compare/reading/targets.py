@@ -9,7 +9,7 @@ from difflib import get_close_matches
 from typing import Any, Literal
 
 from harness.compare.reading.naming import distinguished
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.runs import Skipped, with_readable_rows
 from harness.compare.reading.settings import read_target
 from harness.errors import UserError
@@ -23,7 +23,7 @@ _METRIC_RELATION_LEVEL = re.compile(r"(?:([^<>=]+?)\s*(<=|>=|<|>|=)\s*)?([^<>=]+
 _MODES: dict[str, Literal["auto", "min", "max"]] = {"<": "min", ">": "max", "=": "auto"}
 
 
-def with_target(runs: Sequence[Run], wanted: Wanted, option: str) -> tuple[list[Run], list[Skipped]]:
+def with_target(runs: Sequence[ComparedRun], wanted: Wanted, option: str) -> tuple[list[ComparedRun], list[Skipped]]:
     """Return the runs with their results at another target, and the runs that cannot be measured against it.
 
     Args:
@@ -50,7 +50,7 @@ def with_target(runs: Sequence[Run], wanted: Wanted, option: str) -> tuple[list[
     return distinguished(measured), skipped
 
 
-def with_stored_targets(runs: Sequence[Run], records: Sequence[Mapping[str, Any]]) -> list[Run]:
+def with_stored_targets(runs: Sequence[ComparedRun], records: Sequence[Mapping[str, Any]]) -> list[ComparedRun]:
     """Return the runs, measured against the targets that a stored table has chosen for them.
 
     Choosing anew would compare times to different targets, since the choice depends on the curves and on the release.
@@ -67,7 +67,7 @@ def with_stored_targets(runs: Sequence[Run], records: Sequence[Mapping[str, Any]
     return measured
 
 
-def retargeted(run: Run, target: Target) -> Run:
+def retargeted(run: ComparedRun, target: Target) -> ComparedRun:
     """Return a run with its results at `target`. If the target is not the run's own, the speedups are dropped.
 
     Raises:
@@ -89,7 +89,7 @@ def retargeted(run: Run, target: Target) -> Run:
     )
 
 
-def summarize_at(run: Run, target: Target) -> Summary:
+def summarize_at(run: ComparedRun, target: Target) -> Summary:
     """Return a run's summary with its results at another target, and with the speedups that it had.
 
     Raises:
@@ -132,7 +132,7 @@ def _identify_target(target: Target) -> tuple:
     return target.metric, target.level, target.rises
 
 
-def _list_metrics(run: Run) -> set[str]:
+def _list_metrics(run: ComparedRun) -> set[str]:
     """Return the keys of a run's history on which a target may be set."""
     if run.is_script:
         return set()
@@ -142,7 +142,7 @@ def _list_metrics(run: Run) -> set[str]:
     return {key for key in keys if not key.startswith(("progress/", "time/", "perf/"))}
 
 
-def _suggest_metrics(unknown_metric: str, runs: Sequence[Run]) -> str:
+def _suggest_metrics(unknown_metric: str, runs: Sequence[ComparedRun]) -> str:
     """Return a hint that names the runs' most similar metric, or all their metrics if none is similar."""
     metrics: set[str] = set()
     for run in runs:

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
 
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.settings import MEASURED_VERSION, TRACE_VERSION, VERSIONS
 from harness.data_files.stamps import UNKNOWN, file_stamp, get_content, has_changed, has_whole_content, select_content
 from harness.records import mixed_loss
@@ -90,7 +90,7 @@ def _are_among(stamps: set[str], others: set[str]) -> bool:
     return all(any(not has_changed(stamp, other) for other in others) for stamp in stamps - others)
 
 
-def number_versions(runs: Sequence[Run]) -> list[Run]:
+def number_versions(runs: Sequence[ComparedRun]) -> list[ComparedRun]:
     """Return the same runs, with the versions of their code and data among their settings."""
     if len(runs) < 2:
         return list(runs)
@@ -142,14 +142,14 @@ def _name_files(files: set[_File]) -> list[str]:
     return sorted({file.name for file in files if file.kind == "content" or not file.name.endswith(typed)})
 
 
-def _add_version(run: Run, setting: str, number: int, files: Sequence[str]) -> Run:
+def _add_version(run: ComparedRun, setting: str, number: int, files: Sequence[str]) -> ComparedRun:
     manifest = dict(run.manifest)
     manifest[VERSIONS] = {**manifest.get(VERSIONS, {}), setting: number}
     manifest[CHANGED_FILES] = {**manifest.get(CHANGED_FILES, {}), setting: files}
     return run.changed(manifest=manifest)
 
 
-def _sort_stamps(run: Run, methods_modules: set[str]) -> dict[str, Stamps]:
+def _sort_stamps(run: ComparedRun, methods_modules: set[str]) -> dict[str, Stamps]:
     """Return a run's stamps by the setting whose version they decide.
 
     Args:
@@ -168,7 +168,7 @@ def _sort_stamps(run: Run, methods_modules: set[str]) -> dict[str, Stamps]:
 
 
 def _add_code_stamps(
-    by_setting: dict[str, Stamps], run: Run, recorded: Mapping[str, str], methods_modules: set[str]
+    by_setting: dict[str, Stamps], run: ComparedRun, recorded: Mapping[str, str], methods_modules: set[str]
 ) -> None:
     """Add the stamp of each Python file that a run has recorded to the code of the algorithm or of the problem."""
     sources = [entry for entry in recorded if is_code(entry)]
@@ -186,7 +186,7 @@ def _add_code_stamps(
         stamps.setdefault(_File("code", "", PurePosixPath(entry).name), set()).add(stamp)
 
 
-def _add_data_stamps(by_setting: dict[str, Stamps], run: Run, recorded: Mapping[str, str]) -> None:
+def _add_data_stamps(by_setting: dict[str, Stamps], run: ComparedRun, recorded: Mapping[str, str]) -> None:
     """Add the stamps of the inputs that a run's settings name, and of its other files and folders that are no code."""
     host = str(run.manifest.get("host", {}).get("name"))
     method_settings = _format_settings(run, *_METHOD)
@@ -232,7 +232,7 @@ def _may_be_imported(entry: str, sources: Iterable[str], recorded: Mapping[str, 
     return False
 
 
-def _read_value(run: Run, setting: str) -> str:
+def _read_value(run: ComparedRun, setting: str) -> str:
     """Return the text of a dotted setting; "" if the run's configuration lacks it."""
     value: Any = run.config
     for name in setting.split("."):
@@ -240,11 +240,11 @@ def _read_value(run: Run, setting: str) -> str:
     return str(value or "")
 
 
-def _format_settings(run: Run, *groups: str) -> str:
+def _format_settings(run: ComparedRun, *groups: str) -> str:
     return str([run.config.get(group) for group in groups])
 
 
-def _list_module_files(run: Run, *groups: str) -> set[str]:
+def _list_module_files(run: ComparedRun, *groups: str) -> set[str]:
     """Return the endings of the files that the dotted names in some groups may mean, such as "/study/mine.py"."""
     endings = set()
     for dotted in re.findall(r"'([A-Za-z_][\w.]*)[.:]\w+'", _format_settings(run, *groups)):

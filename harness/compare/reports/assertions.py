@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reports.records import Record
 
 TIMED = ("time/", "perf/")  # keys that depend on the clock
@@ -17,7 +17,7 @@ IDENTITY = ("problem", "algorithm", "num_workers", "real_hardware", "simulated_h
 NUMBERS = ("_s", "_speedup", "statistical_efficiency", "_bytes", "_memory", "_error")  # suffixes of the checked keys
 
 
-def unequal(first: Sequence[Run], second: Sequence[Run]) -> Iterator[str]:
+def unequal(first: Sequence[ComparedRun], second: Sequence[ComparedRun]) -> Iterator[str]:
     """Yield differences in history rows (except times) and in `RESULTS`. Runs are paired by name and problem."""
     if len(first) == len(second) == 1:
         yield from _compare_runs(first[0], second[0])
@@ -48,9 +48,9 @@ def departures(now: Sequence[Record], then: Sequence[Record], tolerance: float) 
             yield f"{_describe_row(record)}: {change}"
 
 
-def _index_runs(runs: Sequence[Run]) -> dict[tuple, Run]:
+def _index_runs(runs: Sequence[ComparedRun]) -> dict[tuple, ComparedRun]:
     """Return the runs by problem, name, and the number of earlier runs of the same name."""
-    runs_by_name: dict[tuple, Run] = {}
+    runs_by_name: dict[tuple, ComparedRun] = {}
     counts: Counter[tuple[str, str]] = Counter()
     for run in runs:
         name = (run.problem, run.name)
@@ -59,7 +59,7 @@ def _index_runs(runs: Sequence[Run]) -> dict[tuple, Run]:
     return runs_by_name
 
 
-def _compare_runs(first: Run, second: Run) -> Iterator[str]:
+def _compare_runs(first: ComparedRun, second: ComparedRun) -> Iterator[str]:
     names = f"{first.directory} and {second.directory}"
     if len(first.rows) != len(second.rows):
         yield f"{names}: {len(first.rows)} rows and {len(second.rows)} rows"
@@ -77,7 +77,7 @@ def _compare_runs(first: Run, second: Run) -> Iterator[str]:
         yield f"{names}: {key} of the summary: {first_results.get(key)} and {second_results.get(key)}"
 
 
-def _select_results(run: Run) -> dict[str, Any]:
+def _select_results(run: ComparedRun) -> dict[str, Any]:
     return {key: value for key, value in run.summary.items() if key.startswith(RESULTS)}
 
 

@@ -13,7 +13,7 @@ from harness.compare.plots.catalogue import WINNERS, Plot, choose_overview, draw
 from harness.compare.plots.selection import left_out, omission
 from harness.compare.plots.style import WIDTH
 from harness.compare.ranking.rows import tables
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.text.sentences import join_words
 from harness.environment.whole_files import replace_text, replace_whole
 from harness.errors import UserError
@@ -28,7 +28,7 @@ NEEDED = "figures in files need Chrome or Chromium, such as from `apt install ch
 Captioned = tuple[str, go.Figure]  # the caption of a figure, and the figure
 
 
-def write_figures(runs: Sequence[Run], folder: Path, metrics: Sequence[str] = ()) -> None:
+def write_figures(runs: Sequence[ComparedRun], folder: Path, metrics: Sequence[str] = ()) -> None:
     """Write every figure of a comparison into a folder, as PDF, SVG and PNG, and their captions into captions.txt.
 
     Args:

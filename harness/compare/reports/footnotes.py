@@ -12,7 +12,7 @@ from harness.compare.ranking.errors import SPEEDUP_NAMES, WHOLLY_MEASURED
 from harness.compare.ranking.lines import EPOCH, TARGET, Line
 from harness.compare.ranking.rows import Table
 from harness.compare.reading.labels import format_label, format_value, labelled, list_common_settings
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.targets import TEST_SUBSET
 from harness.compare.text.partners import name_algorithm, name_hardware, workers
 from harness.compare.text.run_caveats import identify_caveat
@@ -51,7 +51,7 @@ def describe_baseline(table: Table, kind: str) -> str:
 
 def list_table_notes(table: Table, kind: str) -> Iterator[str]:
     """Yield the caveats that hold for all rows of a clock."""
-    runs: list[Run] = []
+    runs: list[ComparedRun] = []
     for line in table.on(kind):
         runs += line.cell.runs
     if table.key == TARGET and not any(line.reach.reached for line in table.on(kind)):
@@ -86,7 +86,7 @@ def list_row_notes(table: Table, contest: Contest, line: Line, outcome: str) -> 
     return list(dict.fromkeys(notes))
 
 
-def _collect_values(runs: list[Run], key: str) -> list:
+def _collect_values(runs: list[ComparedRun], key: str) -> list:
     """Return the different values that some runs have for a key of `summary.json`."""
     return list(dict.fromkeys(run.summary[key] for run in runs if run.summary.get(key)))
 

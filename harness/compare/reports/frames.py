@@ -11,7 +11,7 @@ lazy import pandas as pd
 from harness.compare.grouping.cells import Cell
 from harness.compare.ranking.rows import Table, tables
 from harness.compare.reading.frames import CLOCK, make_frame, tabulate_evaluations, tabulate_runs
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reports.paper import write_latex, write_markdown
 from harness.compare.reports.records import Record, write_rows
 from harness.compare.verdict.contests import KINDS, Contest, hold_contests
@@ -22,7 +22,7 @@ from harness.environment.whole_files import replace_whole
 METHOD_COLUMNS = ("winner", "leader", "runner_up", "tied", "stopped_early", "won_by")
 
 
-def list_ranked_runs(ranked: Sequence[Table]) -> list[Run]:
+def list_ranked_runs(ranked: Sequence[Table]) -> list[ComparedRun]:
     """Return the runs that count in some tables, with the speedups that these show, in the order of the rows."""
     run_by_folder = {run.directory: run for table in ranked for run in table.runs}
     return list(run_by_folder.values())
@@ -58,7 +58,7 @@ def tabulate_winners(ranked: Sequence[Table]) -> pd.DataFrame:
     return make_frame(rows)
 
 
-def write_tables(runs: Sequence[Run], folder: Path, metrics: Sequence[str] = ()) -> None:
+def write_tables(runs: Sequence[ComparedRun], folder: Path, metrics: Sequence[str] = ()) -> None:
     """Write runs.csv, evaluations.csv, winners.csv, table.tex and table.md into a folder: all of them, or none."""
     ranked = tables(runs, metrics)
     counted = list_ranked_runs(ranked)

@@ -50,7 +50,7 @@ from harness.compare.ranking.lines import COMMON_VALUE, TARGET, Line
 from harness.compare.ranking.rows import Row, Table, tables
 from harness.compare.ranking.unnamed import find_unnamed_settings
 from harness.compare.reading.frames import ALWAYS_SHOWN
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.verdict.contests import KINDS, hold_contests, list_races
 from harness.compare.verdict.undecided import Undecided
 from harness.environment.whole_files import replace_text, replace_whole
@@ -60,7 +60,7 @@ from harness.records.canonical import to_json
 Record = dict[str, Any]
 
 
-def records(runs: Sequence[Run], metrics: Sequence[str] = (), *, chooses_targets: bool = True) -> list[Record]:
+def records(runs: Sequence[ComparedRun], metrics: Sequence[str] = (), *, chooses_targets: bool = True) -> list[Record]:
     """Return one flat record for each row of each table, without values that do not apply.
 
     Args:
@@ -82,7 +82,7 @@ def records(runs: Sequence[Run], metrics: Sequence[str] = (), *, chooses_targets
     return flat
 
 
-def require_known(metrics: Sequence[str], runs: Sequence[Run], option: str) -> None:
+def require_known(metrics: Sequence[str], runs: Sequence[ComparedRun], option: str) -> None:
     """Refuse a metric for which no run has a numeric value.
 
     Args:
@@ -102,7 +102,7 @@ def require_known(metrics: Sequence[str], runs: Sequence[Run], option: str) -> N
             raise UserError(f"{option}{key}: no run has this number: {hint}")
 
 
-def write_csv(runs: Sequence[Run], path: Path, metrics: Sequence[str] = ()) -> None:
+def write_csv(runs: Sequence[ComparedRun], path: Path, metrics: Sequence[str] = ()) -> None:
     """Write the records of runs as CSV, with a column for every key that any record has."""
     write_rows(records(runs, metrics), path)
 
@@ -125,7 +125,7 @@ def _keep_as_text(value: Any) -> Any:
     return value
 
 
-def write_json(runs: Sequence[Run], path: Path, metrics: Sequence[str] = ()) -> None:
+def write_json(runs: Sequence[ComparedRun], path: Path, metrics: Sequence[str] = ()) -> None:
     """Write the records of runs as a JSON list, a line for each."""
     replace_text(path, "[\n" + ",\n".join(map(to_json, records(runs, metrics))) + "\n]\n")
 

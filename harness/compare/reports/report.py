@@ -17,7 +17,7 @@ import plotly.graph_objects as go
 from harness.compare.plots.catalogue import Plot, drawn
 from harness.compare.plots.selection import left_out
 from harness.compare.ranking.rows import Table, tables
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.runs import Skipped
 from harness.compare.reports.export import Captioned, name_figures
 from harness.compare.reports.html_tables import show_grid, show_ranking
@@ -112,7 +112,7 @@ $body
 
 
 @rare_full_collections()
-def html(runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str] = ()) -> str:
+def html(runs: Sequence[ComparedRun], skipped: Sequence[Skipped], metrics: Sequence[str] = ()) -> str:
     """Return the report of a comparison.
 
     Args:
@@ -207,7 +207,7 @@ def fold_details(sentences: Sequence[tuple[str, str]]) -> list[str]:
     return [fold("details of the result", show_sentences(sentences, "caveats"))] if sentences else []
 
 
-def _show_commands(runs: Sequence[Run]) -> list[str]:
+def _show_commands(runs: Sequence[ComparedRun]) -> list[str]:
     """Return the HTML of the commands of the sweeps to which runs belong."""
     commands = [f"<pre>{escape(command)}</pre>" for command in list_sweep_commands(runs)]
     if len(commands) <= OPEN_NAMES:

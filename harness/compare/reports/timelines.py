@@ -22,7 +22,7 @@ from rich.table import Table as Grid
 
 from hardware.timeline import FILE, Event, microseconds, save
 from harness.compare.reading.options import spell_label
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reports.steps import WHOLE, Difference, Kind, Steps, differences, first_steady
 from harness.environment.whole_files import explain_unwritable, replace_whole
 from harness.errors import UserError
@@ -37,7 +37,7 @@ TOP = 10  # the number of differences to show
 class Timeline:
     """The timeline of a run, with times in microseconds."""
 
-    run: Run
+    run: ComparedRun
     events: Sequence[Event]
 
     @cached_property
@@ -64,7 +64,7 @@ class Pair:
     step: int
 
     @classmethod
-    def of(cls, runs: Sequence[Run]) -> Pair:
+    def of(cls, runs: Sequence[ComparedRun]) -> Pair:
         """Read the timelines of two runs.
 
         Raises:
@@ -89,7 +89,7 @@ class Pair:
         yield from _move_events(self.lower, begin_us - lower_begin_us, pid_offset, free_tids, arrow_offset)
 
 
-def write(runs: Sequence[Run], path: Path, console: Console) -> None:
+def write(runs: Sequence[ComparedRun], path: Path, console: Console) -> None:
     """Write the timelines of two runs to one file, and print where their steps differ most.
 
     Raises:
@@ -145,7 +145,7 @@ def _move_events(
         yield moved
 
 
-def read(run: Run) -> Timeline:
+def read(run: ComparedRun) -> Timeline:
     """Read the timeline of a run.
 
     Raises:
@@ -199,7 +199,7 @@ def grid(pair: Pair) -> Grid:
     return table
 
 
-def _choose_labels(upper: Run, lower: Run) -> tuple[str, str]:
+def _choose_labels(upper: ComparedRun, lower: ComparedRun) -> tuple[str, str]:
     """Return a short label for each of two runs, from what distinguishes them."""
     if upper.hardware != lower.hardware:
         return upper.hardware, lower.hardware

@@ -9,7 +9,7 @@ from harness.compare.plots.varied import SPAN
 from harness.compare.ranking.rows import Table, tables
 from harness.compare.ranking.sweeps import Sweep, find_sweeps
 from harness.compare.reading.frames import tabulate_runs
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reports.frames import list_ranked_runs, list_rows
 from harness.compare.reports.records import Record, records
 from harness.compare.text.answer import list_details, summarize
@@ -48,7 +48,7 @@ class Part(NamedTuple):
     has_chosen_target: bool = False
 
 
-def upload(runs: Sequence[Run]) -> str:
+def upload(runs: Sequence[ComparedRun]) -> str:
     """Upload a comparison to the first run's W&B project, and return one line on how to view it.
 
     Raises:
@@ -59,7 +59,7 @@ def upload(runs: Sequence[Run]) -> str:
     return publish_comparison(settings, comparison)
 
 
-def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]:
+def describe_comparison(runs: Sequence[ComparedRun]) -> tuple[ComparisonRun, list[Part]]:
     """Return the W&B run that shows what the report of these runs shows, and the report's parts."""
     figures: dict[str, Any] = {}
     parts: list[Part] = []

@@ -11,7 +11,7 @@ from statistics import fmean
 from harness.compare.ranking.best_baseline import TUNED
 from harness.compare.ranking.lines import TARGET, Line
 from harness.compare.ranking.rows import Table
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.text.conclusion import list_names
 from harness.compare.text.doubts import FEW_SEEDS, MINOR, MISSED_TARGET, POOR_WINNER, Doubt
 from harness.compare.text.sentences import (
@@ -177,7 +177,7 @@ def _doubt_baseline(contests: Sequence[Contest]) -> Iterator[Doubt]:
             return
 
 
-def _advise_on_baseline(leader: Line, runs: Sequence[Run]) -> tuple[str, str, list[str]]:
+def _advise_on_baseline(leader: Line, runs: Sequence[ComparedRun]) -> tuple[str, str, list[str]]:
     """Return why a leader's baseline has no time to the target, what would give it one, and overrides for all runs."""
     if is_baseline_gone(leader):
         fix = "compare these runs where they were made, or copy their whole runs_dir"
@@ -204,8 +204,8 @@ def _advise_on_baseline(leader: Line, runs: Sequence[Run]) -> tuple[str, str, li
     return f"the baseline's {metric} did not improve steadily in the second half of its run", fix, overrides
 
 
-def _list_runs(contests: Sequence[Contest]) -> list[Run]:
-    runs: list[Run] = []
+def _list_runs(contests: Sequence[Contest]) -> list[ComparedRun]:
+    runs: list[ComparedRun] = []
     for contest in contests:
         for line in contest.lines:
             runs += line.cell.runs

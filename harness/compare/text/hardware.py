@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from harness.compare.ranking.rows import Table
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.text.sentences import join_words
 from harness.records.canonical import find_class_name
 from harness.terminal.numbers import format_quantity
@@ -26,9 +26,9 @@ def describe_machines(table: Table) -> list[tuple[str, str]]:
     return [("hardware", "\n".join(describe_runs(runs)))]
 
 
-def describe_runs(all_runs: Iterable[Run]) -> list[str]:
+def describe_runs(all_runs: Iterable[ComparedRun]) -> list[str]:
     """Return a sentence for each machine on which some runs trained, the real ones first."""
-    runs_by_machine: dict[tuple[str, str, str], list[Run]] = {}
+    runs_by_machine: dict[tuple[str, str, str], list[ComparedRun]] = {}
     for run in all_runs:
         runs_by_machine.setdefault((run.kind, run.machine, _name_processor(run)), []).append(run)
     sentences = []
@@ -40,28 +40,28 @@ def describe_runs(all_runs: Iterable[Run]) -> list[str]:
     return sentences
 
 
-def _get_hardware(run: Run) -> Mapping[str, Any]:
+def _get_hardware(run: ComparedRun) -> Mapping[str, Any]:
     return run.config.get("hardware") or {}
 
 
-def _get_network(run: Run) -> Mapping[str, Any]:
+def _get_network(run: ComparedRun) -> Mapping[str, Any]:
     return _get_hardware(run).get("network") or {}
 
 
-def _get_devices_per_host(run: Run) -> int:
+def _get_devices_per_host(run: ComparedRun) -> int:
     return _get_network(run).get("devices_per_host") or 1
 
 
-def _count_ranks(run: Run) -> int:
+def _count_ranks(run: ComparedRun) -> int:
     """Return the number of a run's workers and servers together."""
     return run.num_workers + run.summary.get("run/num_servers", 0)
 
 
-def _list_real_gpus(run: Run) -> Sequence[Mapping[str, Any]]:
+def _list_real_gpus(run: ComparedRun) -> Sequence[Mapping[str, Any]]:
     return run.manifest.get("facts", {}).get("devices") or ()
 
 
-def _name_processor(run: Run) -> str:
+def _name_processor(run: ComparedRun) -> str:
     """Return what a worker computes on: a noun such as "core" or "NVIDIA H200 GPU", or the name of a real CPU."""
     if run.kind == "real":
         names = sorted({gpu["name"] for gpu in _list_real_gpus(run)})
@@ -80,7 +80,7 @@ def _name_processor(run: Run) -> str:
     return "core" if float(rates["float32"]) <= CORE_FLOPS_PER_S else "CPU"
 
 
-def _describe_real(runs: Sequence[Run], processor: str) -> str:
+def _describe_real(runs: Sequence[ComparedRun], processor: str) -> str:
     """Return words such as "one host with 2 cores of AMD EPYC"."""
     hosts = [run.manifest.get("num_hosts") or 1 for run in runs]
     if _list_real_gpus(runs[0]):
@@ -99,7 +99,7 @@ def _describe_real(runs: Sequence[Run], processor: str) -> str:
     return f"one host with {processors}"
 
 
-def _describe_simulated(runs: Sequence[Run], processor: str) -> str:
+def _describe_simulated(runs: Sequence[ComparedRun], processor: str) -> str:
     """Return words such as "8 hosts with one core each, on Ethernet of 10 Gb/s"."""
     memories = [_get_hardware(run).get("memory") or {} for run in runs]
     if all({"sockets", "cores_per_socket"} <= memory.keys() for memory in memories):
@@ -125,7 +125,7 @@ def _describe_simulated(runs: Sequence[Run], processor: str) -> str:
     return words + _describe_network(runs, hosts)
 
 
-def _describe_network(runs: Sequence[Run], hosts: Sequence[int]) -> str:
+def _describe_network(runs: Sequence[ComparedRun], hosts: Sequence[int]) -> str:
     """Return the clauses on the network between the simulated hosts, each after a comma."""
     network = _get_network(runs[0])
     kind = find_class_name(network)
@@ -152,7 +152,7 @@ def _describe_network(runs: Sequence[Run], hosts: Sequence[int]) -> str:
     return clauses
 
 
-def _name_network(runs: Sequence[Run]) -> str:
+def _name_network(runs: Sequence[ComparedRun]) -> str:
     """Return the kind of the runs' simulated network, such as "Ethernet" or "a ring"."""
     kind = find_class_name(_get_network(runs[0]))
     if kind == "Switch" and find_class_name(_get_hardware(runs[0]).get("protocol") or {}) == "Gloo":
@@ -162,7 +162,7 @@ def _name_network(runs: Sequence[Run]) -> str:
     return NETWORKS.get(kind, "a network")
 
 
-def _span_bandwidths(runs: Sequence[Run], setting: str) -> str:
+def _span_bandwidths(runs: Sequence[ComparedRun], setting: str) -> str:
     """Return the range of a bandwidth of the runs' networks; "" if they have no such setting."""
     rates = [_get_network(run).get(setting) for run in runs]
     return _span([float(rate) for rate in rates if rate], _format_bandwidth)

@@ -7,7 +7,7 @@ from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.twins import Twins, unlike
 from harness.compare.reading.labels import format_value
 from harness.compare.reading.options import spell_label
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.settings import list_shared_versions, schedule
 from harness.records.canonical import differences
 
@@ -34,7 +34,7 @@ def alone(pairs: Sequence[Twins]) -> Iterator[str]:
         yield f"never simulated: {', '.join(dict.fromkeys(never_simulated))}"
 
 
-def versions(runs: Sequence[Run]) -> str:
+def versions(runs: Sequence[ComparedRun]) -> str:
     """Return the versions in which runs differ, such as "torch 2.12.0 and 2.13.0"; "" if there are none."""
     versions_by_name: dict[str, list[str]] = {}
     for run in runs:

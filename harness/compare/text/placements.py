@@ -4,7 +4,7 @@ import math
 from collections.abc import Iterator
 
 from harness.compare.ranking.rows import Table
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.text.simulator import list_true_twins
 
 
@@ -25,7 +25,7 @@ def describe_placements(table: Table) -> Iterator[tuple[str, str]]:
         yield "placement", sentence
 
 
-def _find_matching_settings(real: Run, simulated: Run) -> dict[str, object]:
+def _find_matching_settings(real: ComparedRun, simulated: ComparedRun) -> dict[str, object]:
     """Return the values of `hardware.memory` that would make a twin match its real run; none on one NUMA node."""
     hardware = real.config.get("hardware", {})
     memory = simulated.config.get("hardware", {}).get("memory")

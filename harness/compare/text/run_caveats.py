@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from harness.compare.grouping.design import Design, order_value
 from harness.compare.ranking.best_baseline import TUNED
 from harness.compare.ranking.lines import Line
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.text.doubts import FEW_SEEDS, MINOR, MISSED_TARGET, UNFAIR_RATE, WRONG_TIME, Doubt
 from harness.compare.text.sentences import blank_details, counted, join_words
 from harness.compare.text.tuning import TUNE_RATES, widen_tune_command
@@ -61,7 +61,7 @@ def identify_caveat(caveat: Caveat) -> tuple[str, str]:
     return caveat.kind, blank_details(caveat.sentence)
 
 
-def _list_baseline_overrides(runs: Sequence[Run], caveat: Caveat) -> list[str]:
+def _list_baseline_overrides(runs: Sequence[ComparedRun], caveat: Caveat) -> list[str]:
     """Return the override for the kind of baseline that a caveat asks for; [] if the runs have a tuned one."""
     is_tuned = any(run.summary.get(TUNED) for run in runs)
     return [] if is_tuned else re.findall(r"baseline=\w+", caveat.fix)

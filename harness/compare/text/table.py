@@ -18,7 +18,7 @@ from harness.compare.grouping.quantities import quantity, tokens_per_s
 from harness.compare.ranking.lines import RANKED_BY, TARGET
 from harness.compare.ranking.rows import Table, tables
 from harness.compare.reading.labels import format_label
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.runs import Skipped
 from harness.compare.text.answer import headlines
 from harness.compare.text.caveats import caveats
@@ -46,7 +46,9 @@ SPARE = {  # columns to leave out on a narrow terminal, before names are wrapped
 WINNERS = "the winner of each case, and its lead over the next"
 
 
-def show(runs: Sequence[Run], skipped: Sequence[Skipped], console: Console, metrics: Sequence[str] = ()) -> None:
+def show(
+    runs: Sequence[ComparedRun], skipped: Sequence[Skipped], console: Console, metrics: Sequence[str] = ()
+) -> None:
     """Print all tables of a comparison, and what was skipped.
 
     Args:
@@ -68,7 +70,7 @@ def show(runs: Sequence[Run], skipped: Sequence[Skipped], console: Console, metr
     console.width = original_width
 
 
-def show_omissions(runs: Sequence[Run], skipped: Sequence[Skipped], console: Console) -> None:
+def show_omissions(runs: Sequence[ComparedRun], skipped: Sequence[Skipped], console: Console) -> None:
     """Print what no table shows: the versions in which runs differ, and the folders that were skipped."""
     differing = versions(runs)
     if differing:

@@ -7,7 +7,7 @@ would contradict itself, and a changed rate would reach the baseline too.
 import shlex
 from collections.abc import Sequence
 
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.verdict.repeating import read_hydra_command, take_compared_target
 from harness.terminal.calls import CHOSEN_BY_TUNING, TUNE, describe_call, is_python_caller
 
@@ -15,7 +15,7 @@ COMMAND = "speedup/tune_command"  # the key in `summary.json` of the command tha
 TUNE_RATES = "tune the rates for a fair comparison"
 
 
-def find_tune_command(runs: Sequence[Run]) -> str:
+def find_tune_command(runs: Sequence[ComparedRun]) -> str:
     """Return the command that tunes some runs, or the call in Python; "" unless they are the jobs of one sweep."""
     tunable = [run for run in runs if COMMAND in run.summary]
     jobs = list_jobs(tunable[0], runs) if tunable else []
@@ -24,7 +24,7 @@ def find_tune_command(runs: Sequence[Run]) -> str:
     return widen_tune_command(tunable[0].summary[COMMAND], tunable[0], jobs)
 
 
-def widen_tune_command(command: str, job: Run, runs: Sequence[Run]) -> str:
+def widen_tune_command(command: str, job: ComparedRun, runs: Sequence[ComparedRun]) -> str:
     """Return one command that tunes all runs of a job's sweep, given the job's. A caller in Python gets a call."""
     jobs = list_jobs(job, runs) or [job]
     if is_python_caller():
@@ -44,7 +44,7 @@ def widen_tune_command(command: str, job: Run, runs: Sequence[Run]) -> str:
     return shlex.join(take_compared_target(shlex.split(join_commands(by_job)), jobs))
 
 
-def _adapt_command(command: str, run: Run) -> str:
+def _adapt_command(command: str, run: ComparedRun) -> str:
     """Return the command that tunes another job of the sweep, with the values, algorithm and hardware of this run."""
     settings = _read_settings(command)
     arguments, _ = read_hydra_command(run)
@@ -54,7 +54,7 @@ def _adapt_command(command: str, run: Run) -> str:
     return shlex.join(key + value for key, value in settings.items())
 
 
-def list_jobs(job: Run, runs: Sequence[Run]) -> list[Run]:
+def list_jobs(job: ComparedRun, runs: Sequence[ComparedRun]) -> list[ComparedRun]:
     """Return the runs that belong to the same sweep as `job`, in its order; none if it is no job of a sweep."""
     sweep = job.manifest.get("group")
     if not sweep:
@@ -63,7 +63,7 @@ def list_jobs(job: Run, runs: Sequence[Run]) -> list[Run]:
     return sorted(jobs, key=_read_job_number)
 
 
-def _read_job_number(job: Run) -> tuple[int, str]:
+def _read_job_number(job: ComparedRun) -> tuple[int, str]:
     """Return the number with which the name of a job's folder begins, or 0 if it has none, and then that name."""
     number = job.directory.name.partition("-")[0]
     return int(number) if number.isdecimal() else 0, job.directory.name

@@ -10,7 +10,7 @@ from harness.compare.grouping.statistics import geometric_mean
 from harness.compare.ranking.baselines import BASELINE_GONE
 from harness.compare.ranking.best_baseline import LIMIT
 from harness.compare.ranking.lines import SPEEDUPS, TARGET, Line
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.verdict.judge import LOST, UNDECIDED, Times, Verdict, judge
 from harness.compare.verdict.undecided import has_stopped_before
 from harness.errors import UserError
@@ -99,7 +99,7 @@ def judge_stopped_baseline(line: Line) -> Trend:
     return median_low(trends or [Trend.PROMISING])
 
 
-def _list_stopped_baselines(line: Line) -> list[Run]:
+def _list_stopped_baselines(line: Line) -> list[ComparedRun]:
     if not _has_sequential_baseline(line):
         return []
     baselines = []
@@ -123,7 +123,7 @@ def _has_sequential_baseline(line: Line) -> bool:
     return all(run.baseline is None or run.baseline.num_workers == 1 for run in line.cell.runs)
 
 
-def _is_baseline_itself(run: Run) -> bool:
+def _is_baseline_itself(run: ComparedRun) -> bool:
     """Return whether a run is its baseline, or has repeated it."""
     return run.summary.get(ID) == run.id or run.summary.get("speedup/baseline_name") == run.name
 

@@ -4,13 +4,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.unsubmitted import JOURNAL
 from harness.compare.verdict.repeating import find_sweep_folders
 from harness.environment.json_lines import read_lines
 
 
-def read_durations_s(runs: Sequence[Run]) -> dict[Path, float]:
+def read_durations_s(runs: Sequence[ComparedRun]) -> dict[Path, float]:
     """Return the wall time of each run by its folder, or 0 if unknown. A sweep's job includes its baselines' time.
 
     A job that reuses another job's training is quick, but repeating it needs that training again. So if the job that

@@ -13,7 +13,7 @@ from statistics import fmean
 from typing import NamedTuple
 
 from harness.compare.grouping.cells import Cell
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.verdict.contests import Contest
 from harness.compare.verdict.durations import read_durations_s
 from harness.compare.verdict.repeating import command, find_sweep_folders
@@ -85,12 +85,12 @@ def _list_baseline_givers(cells: Sequence[Cell], contests: Sequence[Contest]) ->
     return givers
 
 
-def _find_lacking_baselines(runs: Sequence[Run]) -> set[str]:
+def _find_lacking_baselines(runs: Sequence[ComparedRun]) -> set[str]:
     """Return the ids of the baselines with which these runs are compared, but which none of these runs has trained."""
     return {run.baseline.id for run in runs if run.baseline} - _collect_trained_ids(runs)
 
 
-def _collect_trained_ids(runs: Sequence[Run]) -> set[str]:
+def _collect_trained_ids(runs: Sequence[ComparedRun]) -> set[str]:
     """Return the ids of some runs and of the baselines that they had when they ended."""
     return {run.id for run in runs} | {run.own_baseline.id for run in runs if run.own_baseline}
 
@@ -106,7 +106,7 @@ def _list_open_cells(contests: Sequence[Contest]) -> list[Cell]:
     return list(cells.values())
 
 
-def _extend_sweep(folder: Path, runs: Sequence[Run], num_seeds: int) -> MoreSeeds:
+def _extend_sweep(folder: Path, runs: Sequence[ComparedRun], num_seeds: int) -> MoreSeeds:
     """Return the command that resumes a sweep with more seeds for the settings of `runs`; empty if it saved none."""
     saved = SavedCommand.read(folder, SWEEP_FILE)
     if saved is None or not saved.arguments:

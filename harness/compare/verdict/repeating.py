@@ -9,7 +9,7 @@ from pathlib import Path
 lazy import yaml  # few comparisons need it
 
 from harness.compare.grouping.cells import Cell
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.errors import UserError
 from harness.settings.folders import SWEEP_FILE
 from harness.terminal.calls import choose_wording, reword_commands
@@ -46,7 +46,7 @@ def command(cell: Cell, settings: Sequence[str], seeds: Sequence[int] = ()) -> s
     return _format_command(arguments, folder)
 
 
-def list_target_overrides(run: Run) -> list[str]:
+def list_target_overrides(run: ComparedRun) -> list[str]:
     """Return the overrides that give a run's command the target of its table; [] if it has that target."""
     if not (run.has_new_target or run.has_searched_target):  # with another budget, a search would take another target
         return []
@@ -54,7 +54,7 @@ def list_target_overrides(run: Run) -> list[str]:
     return [f"target.metric={target.metric}", f"target.value={target.level}", f"target.mode={target.mode}"]
 
 
-def take_compared_target(arguments: Sequence[str], runs: Sequence[Run]) -> list[str]:
+def take_compared_target(arguments: Sequence[str], runs: Sequence[ComparedRun]) -> list[str]:
     """Return a command's arguments with the target that `compare --target` has given some runs, in place of theirs."""
     for run in runs:
         if run.is_retargeted and not run.has_chosen_target:  # new runs without a target choose one again
@@ -63,7 +63,7 @@ def take_compared_target(arguments: Sequence[str], runs: Sequence[Run]) -> list[
     return list(arguments)
 
 
-def list_sweep_commands(runs: Sequence[Run]) -> list[str]:
+def list_sweep_commands(runs: Sequence[ComparedRun]) -> list[str]:
     """Return the command of each sweep to which some runs belong, quoted for a shell."""
     commands = []
     for folder in find_sweep_folders(runs):
@@ -76,7 +76,7 @@ def list_sweep_commands(runs: Sequence[Run]) -> list[str]:
     return commands
 
 
-def repeat_sweep(runs: Sequence[Run], settings: Sequence[str] = ()) -> str:
+def repeat_sweep(runs: Sequence[ComparedRun], settings: Sequence[str] = ()) -> str:
     """Return the command that starts the sweep of some runs anew, with overrides; "" unless they have one sweep."""
     folders = find_sweep_folders(runs)
     is_one_sweep = len(folders) == 1 and all(run.directory.absolute().is_relative_to(folders[0]) for run in runs)
@@ -90,7 +90,7 @@ def repeat_sweep(runs: Sequence[Run], settings: Sequence[str] = ()) -> str:
     return choose_wording(shell_command, "sweep", take_compared_target(settings, runs))
 
 
-def repeat_with_twin(real_runs: Sequence[Run], twin: str) -> str:
+def repeat_with_twin(real_runs: Sequence[ComparedRun], twin: str) -> str:
     """Return the command of the first real run's sweep, with the hardware `twin` in place of its simulated machines.
 
     For a run outside a sweep, this is the command of its twin, or "" if it has recorded none.
@@ -115,7 +115,7 @@ def repeat_with_twin(real_runs: Sequence[Run], twin: str) -> str:
     return choose_wording(shell_command, "sweep", changes)  # a caller in Python gets a call of `sweep` instead
 
 
-def _list_twin_placement(real_runs: Sequence[Run]) -> list[str]:
+def _list_twin_placement(real_runs: Sequence[ComparedRun]) -> list[str]:
     """Return the overrides that give a twin the sockets and policies on which all these real runs agree."""
     commands = [shlex.split(run.summary.get("run/twin_command", "")) for run in real_runs]
     overrides = [word for word in commands[0] if word.startswith("hardware.memory.")]
@@ -130,7 +130,7 @@ def _format_command(arguments: Sequence[str], folder: Path) -> str:
     return f"{typed('run')} {shlex.join(arguments)}"  # `typed` gives "twinclock run", or what works in the user's shell
 
 
-def find_sweep_folders(runs: Sequence[Run]) -> list[Path]:
+def find_sweep_folders(runs: Sequence[ComparedRun]) -> list[Path]:
     """Return the folders of the sweeps to which some runs belong."""
     parents: list[Path] = []
     for run in runs:
@@ -158,7 +158,7 @@ def _find_command(cell: Cell) -> tuple[list[str], Path] | None:
     return None
 
 
-def read_hydra_command(run: Run) -> tuple[list[str], Path]:
+def read_hydra_command(run: ComparedRun) -> tuple[list[str], Path]:
     """Return Hydra's copy of a run's arguments, which is empty if it was not kept, and the run's working folder."""
     try:
         file = run.directory / ".hydra" / "hydra.yaml"

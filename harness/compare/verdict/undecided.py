@@ -11,7 +11,7 @@ from decimal import ROUND_CEILING, Context
 
 from harness.compare.ranking.best_baseline import is_its_own_measure
 from harness.compare.ranking.lines import EPOCH, TARGET, Line
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.settings import depends_on_length, training
 from harness.compare.verdict.durations import read_durations_s
 from harness.compare.verdict.repeating import command, list_target_overrides
@@ -66,7 +66,7 @@ class Undecided:
         return command(self.line.cell, self.settings)
 
 
-def lift_limits(run: Run, kept: Collection[str] = ()) -> list[str]:
+def lift_limits(run: ComparedRun, kept: Collection[str] = ()) -> list[str]:
     """Return the overrides that remove the limits of a run's budget, except those named in `kept`."""
     budget = run.config.get("budget", {})
     return [f"budget.{name}=null" for name in LIMITS if name not in kept and budget.get(name) is not None]
@@ -83,7 +83,7 @@ def undecided(lines: Sequence[Line]) -> list[Undecided]:
     if leader.key != TARGET or leader.time is None or leader.failed_share == 1:
         return []
     leader_s = leader.time.value
-    runs: list[Run] = []
+    runs: list[ComparedRun] = []
     for line in lines:
         runs += line.cell.runs
     short_folders = {run.directory for run in runs if has_stopped_before(run, leader_s)}
@@ -103,13 +103,13 @@ def undecided(lines: Sequence[Line]) -> list[Undecided]:
     return races
 
 
-def has_stopped_before(run: Run, leader_s: float) -> bool:
+def has_stopped_before(run: ComparedRun, leader_s: float) -> bool:
     """Return whether a run that might still have reached the target ended before the leader's time."""
     has_missed = TARGET not in run.summary and GIVEN_UP not in run.summary and not run.has_blown_up
     return has_missed and run.summary.get("time/run_s", leader_s) < leader_s
 
 
-def _identify_training(run: Run) -> tuple:
+def _identify_training(run: ComparedRun) -> tuple:
     """Return a key that runs share if they train alike on one machine, and differ at most in budget and evaluation."""
     if run.summary.get(RATE_SOURCE) == "search":  # a search with another budget may find another rate
         config = {**run.config, "algorithm": run.config["algorithm"] | {"learning_rate": None}}
@@ -117,7 +117,7 @@ def _identify_training(run: Run) -> tuple:
     return run.settings_id, run.machine, training(run.manifest)
 
 
-def can_end_early(run: Run) -> bool:
+def can_end_early(run: ComparedRun) -> bool:
     """Return whether a run can take a budget that ends at the target. runner/checks/budget.py refuses that for some."""
     if EPOCH not in run.summary:  # without a time per epoch, the alternative of a budget in epochs is unknown
         return True

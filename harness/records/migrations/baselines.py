@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from statistics import median
-from typing import Any, NamedTuple
+from typing import Any
 
 from harness.errors import UserError
 from harness.records.canonical import digest
@@ -21,7 +21,7 @@ from harness.records.index import BASELINES, RunIndex
 from harness.records.metrics import Row
 from harness.records.migrations.manifests import migrate_manifest_
 from harness.records.migrations.summaries import migrate_summary
-from harness.records.record import Record
+from harness.records.record import Record, StoredRun
 from harness.records.time_scale import (
     BEST_FACTOR,
     ID,
@@ -31,17 +31,9 @@ from harness.records.time_scale import (
     scale_rows,
     scale_times,
 )
-from harness.target import NOISE, in_order
+from harness.target import NOISE
 
 type Entry = dict[str, Any]
-
-
-class StoredRun(NamedTuple):
-    """A run whose files have been read."""
-
-    directory: Path
-    manifest: Mapping[str, Any]
-    summary: Mapping[str, Any]
 
 
 def migrate_baselines_(content: dict[str, Any], path: Path) -> dict[str, Entry]:
@@ -123,7 +115,7 @@ class Recovery:
                 continue
             rows: list[Row] = []
             with suppress(UserError):  # its summary still serves at the recorded target
-                rows = in_order(record.rows(), record.probes())
+                rows = record.evaluations()
             with suppress(UserError):
                 return {"rows": rows, "summary": record.summary(), "manifest": record.manifest(), "factors": [1.0]}
         return None

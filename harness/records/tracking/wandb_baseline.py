@@ -22,8 +22,7 @@ from harness.errors import UserError
 from harness.records.baselines import BaselineReader, Reference
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
-from harness.records.migrations.baselines import StoredRun
-from harness.records.record import Record
+from harness.records.record import Record, StoredRun
 from harness.records.speedup import Speedup
 from harness.records.time_scale import ID, RECORD_AGE, find_median_factor, scale_rows
 from harness.records.tracker import Tracker

@@ -7,7 +7,7 @@ from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
 from harness.records.speedup import compute_speedups
 from harness.runner.evaluation.missed_target import advise_on_baseline
-from harness.target import Target, in_order
+from harness.target import Target
 
 
 @dataclass(frozen=True)
@@ -41,7 +41,7 @@ class References:
 
     def compare(self, outcome: Outcome, target_loss: Target | float | None) -> Summary:
         """Return the known speedups and statistical efficiency against both baselines, at the run's target."""
-        run = Reference(in_order(outcome.rows, outcome.probes), outcome.summary)
+        run = Reference.from_outcome(outcome)
         entries = compute_speedups(run, self.baseline, self.alone, target_loss)
         if self.baseline and self.baseline.extent == "full" and run.summary.get("target/reached"):
             baseline = self.baseline.retarget(target_loss)

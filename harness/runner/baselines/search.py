@@ -44,7 +44,7 @@ from harness.runner.checks.budget import why_length_matters
 from harness.runner.identity import describe_run
 from harness.runner.setup import Setup
 from harness.settings.invocation import BASELINE_PART
-from harness.target import Target, has_ended_too_soon, in_order
+from harness.target import Target, has_ended_too_soon
 from harness.terminal.caveats import is_disturbed
 from harness.terminal.numbers import written
 from harness.terminal.progress import Progress
@@ -343,9 +343,8 @@ def _run_reference(
         return Reference.left_out(f"it ended with an error ({outcome.failure})")
     if outcome.failure is not None:  # Ctrl-C or `TooLong`
         raise outcome.failure
-    if record is None:
-        return Reference(in_order(outcome.rows, outcome.probes), outcome.summary, setup=setup)
-    return replace(Reference.from_record(record), setup=setup)
+    reference = Reference.from_outcome(outcome) if record is None else Reference.from_record(record)
+    return replace(reference, setup=setup)
 
 
 def _load_named_baseline(run_id: str, setup: Setup, index: RunIndex) -> Reference:

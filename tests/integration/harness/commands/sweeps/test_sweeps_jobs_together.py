@@ -8,7 +8,7 @@ from composed import setup, unchecked
 
 from harness.commands.sweeps.journal import EndedJob
 from harness.commands.sweeps.lines import list_notes, print_job
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.runner.program.making import make_program
 
 SPARSE = ["problem.synthetic_samples=200", "problem.synthetic_features=50", "problem.synthetic_nonzeros_per_sample=5"]
@@ -38,7 +38,7 @@ def test_notes_that_differ_only_in_numbers_are_one_line_that_names_their_jobs(tm
     assert replaced
     notices = ["the data are sorted", "resuming from epoch 2, checkpoint 1", *replaced]
     jobs = [EndedJob(number, label, str(number), "finished", 0.0, "") for number, label in enumerate(labels)]
-    runs = [Run(tmp_path / str(number), {"notices": notices + more}, {}) for number, more in enumerate(further)]
+    runs = [ComparedRun(tmp_path / str(number), {"notices": notices + more}, {}) for number, more in enumerate(further)]
     assert [*list_notes(tmp_path, jobs, runs)] == [
         "note for all finished jobs: the data are sorted",
         "note for jobs 1, 2 (rate=9), quoted from job 1: the rate of 22.5 is high",

@@ -9,7 +9,7 @@ from trained_runs import curve, write_trained
 
 import twinclock
 from harness.compare.grouping.machines import is_another_machine
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.settings.composing import composed
 
 DATA_SHEET = {"hardware": {"compute": {"flops_per_s": {"float32": 1.6e11}}}}
@@ -18,11 +18,11 @@ MEASURED = {"hardware": {"compute": {"flops_per_s": {"float32": 6.137e10}}}}
 
 def simulated(hardware, *overrides):
     config = {"hardware": composed([f"hardware={hardware}", *overrides], None).hardware}
-    return Run(Path(), {"tags": ["sgd", hardware, "svm"], "config": config}, {})
+    return ComparedRun(Path(), {"tags": ["sgd", hardware, "svm"], "config": config}, {})
 
 
 def real(*gpus):
-    return Run(Path(), {"facts": {"devices": [{"name": name} for name in gpus]}}, {})
+    return ComparedRun(Path(), {"facts": {"devices": [{"name": name} for name in gpus]}}, {})
 
 
 def write_pair(folder, name="a", **model):

@@ -11,7 +11,7 @@ from rich.console import Console
 
 from hardware import timeline
 from hardware.timeline import Exchanged, Waited, WorkerTimeline
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reports import timelines
 from harness.compare.reports.steps import Steps, differences, first_steady
 from harness.errors import UserError
@@ -36,7 +36,7 @@ def run(folder, kind, *workers):
     directory.mkdir()
     timeline.write(directory / timeline.FILE, CLOCKS[kind], dict(enumerate(workers)))
     tags = ["all_reduce", {"simulated": "sim_ethernet", "real": "cpu"}[kind], "digits_mlp"]
-    return Run(directory, {"name": directory.name, "kind": kind, "clock": CLOCKS[kind], "tags": tags}, {})
+    return ComparedRun(directory, {"name": directory.name, "kind": kind, "clock": CLOCKS[kind], "tags": tags}, {})
 
 
 def test_steps_are_aligned_and_the_simulated_run_is_above(tmp_path, capsys):

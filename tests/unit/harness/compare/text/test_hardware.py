@@ -8,7 +8,7 @@ from omegaconf import OmegaConf
 from trained_runs import curve, write_trained
 
 import twinclock
-from harness.compare.reading.run import Run
+from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.runs import read_runs
 from harness.compare.reports.upload import describe_comparison
 from harness.compare.text.hardware import describe_runs
@@ -19,7 +19,7 @@ H100 = "NVIDIA H100 80GB HBM3"
 
 def make_run(kind, machine, num_workers, hardware, **entries):
     manifest = {"kind": kind, "tags": ["ddp", machine], "num_workers": num_workers, "config": {"hardware": hardware}}
-    return Run(Path(), manifest | entries, {})
+    return ComparedRun(Path(), manifest | entries, {})
 
 
 def simulate(machine, num_workers, *settings):
