@@ -62,7 +62,7 @@ lazy from harness.api.running import run
 lazy from harness.api.sweeping import sweep
 lazy from harness.api.tuning import tune
 lazy from harness.compare.plots.lines import Line, lines
-lazy from harness.compare.plots.style import Axis as PlotAxis
+lazy from harness.compare.plots.style import PlotAxis
 lazy from harness.core.declarations.headers import announce
 lazy from harness.core.declarations.repeats import equal_step
 lazy from harness.core.worker import Worker

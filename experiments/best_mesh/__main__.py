@@ -9,7 +9,7 @@ import plotly.graph_objects as go
 
 from experiments.sweeping import Case, Experiment, Figures, Row, short, where
 from harness.compare.plots.lines import Line, lines
-from harness.compare.plots.style import BLUE, GREEN, ORANGE, RED, Axis
+from harness.compare.plots.style import BLUE, GREEN, ORANGE, RED, PlotAxis
 
 DEVICES = 512
 GLOBAL_BATCH = 512  # samples of 8,192 tokens: 4M tokens a step, as in Llama 3's first phase
@@ -96,8 +96,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         curves.append(Line([x for x, _, _ in points], [y for _, y, _ in points], f"tensor {tensor}", colour))
         for x, y, recomputed in points:
             curves.append(Line([x], [y], colour=colour, stroke="", marks="hollow" if recomputed else "filled"))
-    stages = Axis("stages of the pipeline", log=True, ticks=PIPELINE)
-    mfu = Axis("model FLOPs utilisation", limits=(0, None))
+    stages = PlotAxis("stages of the pipeline", log=True, ticks=PIPELINE)
+    mfu = PlotAxis("model FLOPs utilisation", limits=(0, None))
     return lines(curves, stages, mfu, "70B on 512 H100s; hollow: recomputed")
 
 

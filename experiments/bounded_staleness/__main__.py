@@ -14,7 +14,7 @@ import plotly.graph_objects as go
 from experiments.sweeping import FEW_ROWS, SEEDS, Case, Experiment, Figures, Row, choose_best, mean, short, where
 from harness.compare.plots.bars import bars
 from harness.compare.plots.panels import side_by_side
-from harness.compare.plots.style import BLUE, GREEN, GREY, ORANGE, Axis
+from harness.compare.plots.style import BLUE, GREEN, GREY, ORANGE, PlotAxis
 
 WORKERS, BATCH = 8, 16
 STEPS = (0.05, 0.07, 0.1, 0.14, 0.2)  # learning rates for one batch; under jitter each method uses its best
@@ -110,7 +110,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         times_ms = {}
         for name, method in BARS.items():
             times_ms[name] = [1e3 * row["target/time_s"] for row in chosen(rows, situation, method)]
-        panels.append(bars(times_ms, Axis("virtual ms to the target"), title, colours))
+        panels.append(bars(times_ms, PlotAxis("virtual ms to the target"), title, colours))
     return side_by_side(*panels)
 
 

@@ -15,7 +15,7 @@ import plotly.graph_objects as go
 from experiments.sweeping import FEW_ROWS, SEEDS, Case, Experiment, Figures, Row, choose_best, mean, short, where
 from harness.compare.plots.bars import bars
 from harness.compare.plots.panels import side_by_side
-from harness.compare.plots.style import BLUE, GREY, Axis
+from harness.compare.plots.style import BLUE, GREY, PlotAxis
 
 CLIENTS = 100
 _LOCAL_TRAINING = ("algorithm.local_epochs=3", "algorithm.batch_size=14", "algorithm.learning_rate=0.2")
@@ -97,8 +97,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
             trips[label] = [row["trips"] for row in runs]
             times_ms[label] = [1e3 * row["target/time_s"] for row in runs]
     return side_by_side(
-        bars(trips, Axis("client trips to the target"), "Work of the clients", (GREY, BLUE)),
-        bars(times_ms, Axis("virtual ms to the target"), "Time", (GREY, BLUE)),
+        bars(trips, PlotAxis("client trips to the target"), "Work of the clients", (GREY, BLUE)),
+        bars(times_ms, PlotAxis("virtual ms to the target"), "Time", (GREY, BLUE)),
     )
 
 

@@ -9,7 +9,7 @@ import plotly.graph_objects as go
 
 from experiments.sweeping import TO_TARGET, Case, Experiment, Figures, Row, mean, short
 from harness.compare.plots.lines import Line, lines
-from harness.compare.plots.style import BLUE, GREEN, GREY, RED, Axis, seconds
+from harness.compare.plots.style import BLUE, GREEN, GREY, RED, PlotAxis, seconds
 
 GLOBAL_BATCH = 256
 SAMPLE_S = 1e-4  # the computing time of a sample
@@ -67,8 +67,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         curves.append(Line(fine, [predicted(latency_s, workers) for workers in fine], colour=colour, width=1))
         measured = [speedup(rows, latency_s, workers) for workers in WORKERS]
         curves.append(Line(WORKERS, measured, f"latency {seconds(latency_s)}", colour, stroke="", marks="filled"))
-    workers = Axis("workers that share a batch of 256", log=True, ticks=WORKERS)
-    gain = Axis("speedup to the target", log=True, ticks=WORKERS[:6], limits=(0.7, 28), suffix="x")
+    workers = PlotAxis("workers that share a batch of 256", log=True, ticks=WORKERS)
+    gain = PlotAxis("speedup to the target", log=True, ticks=WORKERS[:6], limits=(0.7, 28), suffix="x")
     return lines(curves, workers, gain, "Dots simulated, lines in closed form")
 
 

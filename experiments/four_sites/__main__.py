@@ -10,7 +10,7 @@ import plotly.graph_objects as go
 from experiments.sweeping import Case, Experiment, Figures, Row, short, where
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
-from harness.compare.plots.style import BLUE, GREEN, RED, Axis
+from harness.compare.plots.style import BLUE, GREEN, RED, PlotAxis
 
 GIGABIT = 1.25e8  # bytes/s
 GIGABITS = (1, 3, 10, 30, 100, 400)
@@ -84,12 +84,12 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         used.append(Line(GIGABITS, [100 * frac for frac in utilisations(rows, method)], method, colour, marks="filled"))
         (trained,) = where(rows, method=method, trains=True)
         losses.append(Line(trained["history/time/run_s"], trained["history/eval/loss"], method, colour))
-    bandwidth = Axis("bandwidth of a site (Gb/s)", log=True, ticks=GIGABITS)
-    clock = Axis(f"time of the 8B model at {TRAINED_GIGABITS} Gb/s (virtual s)")
+    bandwidth = PlotAxis("bandwidth of a site (Gb/s)", log=True, ticks=GIGABITS)
+    clock = PlotAxis(f"time of the 8B model at {TRAINED_GIGABITS} Gb/s (virtual s)")
     title = f"A small model timed as 8B, period {TRAINED_PERIOD}"
     return side_by_side(
-        lines(used, bandwidth, Axis("compute utilisation", limits=(0, 103), suffix="%"), "8B, period 100"),
-        lines(losses, clock, Axis("held-out loss of the small model"), title),
+        lines(used, bandwidth, PlotAxis("compute utilisation", limits=(0, 103), suffix="%"), "8B, period 100"),
+        lines(losses, clock, PlotAxis("held-out loss of the small model"), title),
     )
 
 

@@ -15,7 +15,7 @@ import plotly.graph_objects as go
 from experiments.sweeping import SEEDS, TO_TARGET, Case, Experiment, Figures, Row, mean, short, where
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
-from harness.compare.plots.style import BLUE, GREY, ORANGE, Axis, bits_per_s, seconds
+from harness.compare.plots.style import BLUE, GREY, ORANGE, PlotAxis, bits_per_s, seconds
 from harness.target import EXCHANGE
 
 LATENCIES_S = (1e-6, 1e-5, 5e-5, 2e-4, 1e-3, 5e-3)
@@ -114,13 +114,15 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a picture of the speedups over all-reduce, by latency and by bandwidth."""
     by_latency = _make_curves(rows, LATENCIES_S, [(latency_s, BANDWIDTHS[0]) for latency_s in LATENCIES_S])
     by_bandwidth = _make_curves(rows, BANDWIDTHS, [(1e-6, bandwidth) for bandwidth in BANDWIDTHS])
-    latency = Axis("latency of a link, at 10 Gb/s", log=True, ticks={s: seconds(s) for s in (1e-6, 1e-5, 1e-4, 1e-3)})
+    latency = PlotAxis(
+        "latency of a link, at 10 Gb/s", log=True, ticks={s: seconds(s) for s in (1e-6, 1e-5, 1e-4, 1e-3)}
+    )
     ticks = {b: bits_per_s(b) for b in (1.25e9, 1.25e8, 1.25e7, 1.25e6)}
-    bandwidth = Axis("bandwidth of a port, at 1 µs", log=True, ticks=ticks, reverse=True)
-    gain = Axis("speedup over ring all-reduce", log=True, ticks=(1, 2, 5, 10), suffix="x")
+    bandwidth = PlotAxis("bandwidth of a port, at 1 µs", log=True, ticks=ticks, reverse=True)
+    gain = PlotAxis("speedup over ring all-reduce", log=True, ticks=(1, 2, 5, 10), suffix="x")
     return side_by_side(
         lines(by_latency, latency, gain, "A step waits for 1 message, not for 14"),
-        lines(by_bandwidth, bandwidth, Axis(limits=(0.8, 1.35), suffix="x"), "A port sends 2 models, not 1.75"),
+        lines(by_bandwidth, bandwidth, PlotAxis(limits=(0.8, 1.35), suffix="x"), "A port sends 2 models, not 1.75"),
     )
 
 

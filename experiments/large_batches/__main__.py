@@ -9,7 +9,7 @@ import plotly.graph_objects as go
 
 from experiments.sweeping import SEEDS, TO_TARGET, Case, Experiment, Figures, Row, mean, short
 from harness.compare.plots.lines import Line, lines
-from harness.compare.plots.style import BLUE, GREEN, Axis
+from harness.compare.plots.style import BLUE, GREEN, PlotAxis
 
 WORKERS, BATCH = 8, 8
 COMMON = (f"hardware.num_workers={WORKERS}", *TO_TARGET)
@@ -74,8 +74,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     for method, colour in zip(METHODS, (BLUE, GREEN), strict=True):
         efficiencies = [efficiency(rows, method, period) for period in PERIODS]
         curves.append(Line(samples, efficiencies, method, colour, marks="filled"))
-    x = Axis("samples of all 8 workers between two messages", log=True, ticks=samples)
-    y = Axis("statistical efficiency", limits=(0, 1.05))
+    x = PlotAxis("samples of all 8 workers between two messages", log=True, ticks=samples)
+    y = PlotAxis("statistical efficiency", limits=(0, 1.05))
     return lines(curves, x, y, "1 is all-reduce with batches of 64")
 
 

@@ -14,7 +14,7 @@ from experiments.lectures.lecture import THROUGHPUT, WORKERS, Lecture, Row, by, 
 from harness.compare.plots.bars import stacked
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
-from harness.compare.plots.style import BLUE, GREY, ORANGE, RED, SKY, Axis, unit
+from harness.compare.plots.style import BLUE, GREY, ORANGE, RED, SKY, PlotAxis, unit
 from harness.compare.ranking.laws import Law, amdahl
 from harness.compare.text.sentences import counted
 from harness.terminal.numbers import written
@@ -65,8 +65,8 @@ def _draw_speedups(rows: Sequence[Row]) -> go.Figure:
         limit = 1 / law.contention
         drawn.append(Line(ends, [limit, limit], f"limit: {written(limit)}x", RED, "dash", width=1, is_guide=True))
     drawn.append(Line(counts, list(measured.values()), "runs", BLUE, stroke="", marks="filled"))
-    x = Axis("workers that divide a batch", log=True, ticks=ticks)
-    return lines(drawn, x, Axis(f"speedup in {name_clock(rows)} time", log=True, suffix="x"), "Speedup")
+    x = PlotAxis("workers that divide a batch", log=True, ticks=ticks)
+    return lines(drawn, x, PlotAxis(f"speedup in {name_clock(rows)} time", log=True, suffix="x"), "Speedup")
 
 
 def _draw_steps(rows: Sequence[Row]) -> go.Figure:
@@ -80,7 +80,7 @@ def _draw_steps(rows: Sequence[Row]) -> go.Figure:
             step = 1 / rate / unit_s
             parts = {"not computing": (1 - compute_fracs[workers]) * step, "computing": compute_fracs[workers] * step}
             steps[counted(workers, "worker")] = parts
-    return stacked(steps, Axis(f"{name_clock(rows)} {unit_name}"), "Time of a step", (ORANGE, SKY))
+    return stacked(steps, PlotAxis(f"{name_clock(rows)} {unit_name}"), "Time of a step", (ORANGE, SKY))
 
 
 def lesson(rows: Sequence[Row]) -> str:

@@ -17,7 +17,7 @@ from experiments.lectures.lecture import Lecture, Row, by, format_factor, format
 from harness.compare.grouping.statistics import CONFIDENCE, student
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
-from harness.compare.plots.style import BLUE, GREY, ORANGE, Axis
+from harness.compare.plots.style import BLUE, GREY, ORANGE, PlotAxis
 from harness.tuning.critical_batch import FEWEST_BATCHES, CriticalBatch, fitted
 
 SIZE = "algorithm.batch_size"
@@ -65,14 +65,14 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         sizes = np.geomspace(min(*steps, fit.batch), max(*steps, fit.batch), 40)
         drawn.append(Line(sizes, [fit.steps(size) for size in sizes], "fit", GREY, "dot"))
         drawn.append(Line([fit.batch], [fit.steps(fit.batch)], "critical batch size", ORANGE, "", "ring"))
-    x = Axis("samples in a batch", log=True, ticks=list(steps))
+    x = PlotAxis("samples in a batch", log=True, ticks=list(steps))
 
     def draw_panel(values: dict[int, float], unit: str, title: str) -> go.Figure:
         line = Line(list(values), list(values.values()), marks="filled")
-        return lines([line], x, Axis(f"{unit} to the target", log=True), title)
+        return lines([line], x, PlotAxis(f"{unit} to the target", log=True), title)
 
     return side_by_side(
-        lines(drawn, x, Axis("steps to the target", log=True), "Steps"),
+        lines(drawn, x, PlotAxis("steps to the target", log=True), "Steps"),
         draw_panel(epochs, "epochs", "Epochs"),
         draw_panel(times_s, f"{name_clock(rows)} seconds", "Time"),
     )

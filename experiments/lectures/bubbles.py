@@ -25,7 +25,7 @@ from experiments.lectures.lecture import (
 from harness.compare.plots.bars import lanes
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
-from harness.compare.plots.style import BLUE, GREY, ORANGE, Axis
+from harness.compare.plots.style import BLUE, GREY, ORANGE, PlotAxis
 from harness.compare.plots.timelines import FILE
 
 COUNT = "algorithm.micro_batches"
@@ -74,19 +74,19 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     throughputs = _average_by_count(rows, THROUGHPUT)
     idle = _average_by_count(rows, IDLE)
     bubble = _average_by_count(rows, BUBBLE)
-    x = Axis("micro-batches in a batch", log=True, ticks=list(throughputs))
+    x = PlotAxis("micro-batches in a batch", log=True, ticks=list(throughputs))
     waits = [
         Line(list(bubble), [100 * frac for frac in bubble.values()], "formula for equal stages", GREY, "dot"),
         Line(list(idle), [100 * frac for frac in idle.values()], "runs", BLUE, marks="filled"),
     ]
     throughput = Line(list(throughputs), list(throughputs.values()), marks="filled")
     panels = [
-        lines(waits, x, Axis("share of the time", limits=(0, 100), suffix="%"), "Idle time"),
-        lines([throughput], x, Axis(f"samples a {name_clock(rows)} second", limits=(0, None)), "Throughput"),
+        lines(waits, x, PlotAxis("share of the time", limits=(0, 100), suffix="%"), "Idle time"),
+        lines([throughput], x, PlotAxis(f"samples a {name_clock(rows)} second", limits=(0, None)), "Throughput"),
     ]
     timelines = _list_timelines(rows)
     if timelines:
-        time = Axis(f"{name_clock(rows)} ms")
+        time = PlotAxis(f"{name_clock(rows)} ms")
         panels.insert(0, lanes(timelines, time, "When workers compute in the first step", (ORANGE, BLUE)))
     return side_by_side(*panels)
 

@@ -15,7 +15,7 @@ import plotly.graph_objects as go
 
 from experiments.lectures.lecture import Lecture, Row, by, name_clock
 from harness.compare.plots.lines import Line, lines
-from harness.compare.plots.style import BLUE, GREY, Axis
+from harness.compare.plots.style import BLUE, GREY, PlotAxis
 from harness.terminal.numbers import written
 
 EVERY = "checkpoint.every_s"
@@ -49,8 +49,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         best_s = math.sqrt(2 * save_s * mtbf_s)
         drawn.append(Line(intervals, [exact_goodput(work_s, *costs) for work_s in intervals], "exact (Daly)", GREY))
         drawn.append(Line([best_s, best_s], [0, exact_goodput(best_s, *costs)], "optimum (Young)", GREY, "dot"))
-    x = Axis(f"{name_clock(rows)} seconds of work between checkpoints", log=True, ticks=list(goodputs))
-    return lines(drawn, x, Axis("share of the time in steps that are kept", limits=(0, 1)), "Goodput")
+    x = PlotAxis(f"{name_clock(rows)} seconds of work between checkpoints", log=True, ticks=list(goodputs))
+    return lines(drawn, x, PlotAxis("share of the time in steps that are kept", limits=(0, 1)), "Goodput")
 
 
 def lesson(rows: Sequence[Row]) -> str:

@@ -17,7 +17,7 @@ from experiments.lectures.lecture import WORKERS, Lecture, Row, by, format_facto
 from harness.compare.plots.bars import bars
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import join_in_two_columns
-from harness.compare.plots.style import COLOURS, Axis, seconds
+from harness.compare.plots.style import COLOURS, PlotAxis, seconds
 from harness.compare.text.sentences import counted, join_words
 
 LATENCY = "hardware.network.latency_s"
@@ -43,7 +43,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     milliseconds = f"{name_clock(rows)} ms"
     if len(latencies) < 2:
         steps_ms = {algorithm: [1e3 * step_s] for algorithm, step_s in _measure_steps_s(rows).items()}
-        return bars(steps_ms, Axis(milliseconds), title)
+        return bars(steps_ms, PlotAxis(milliseconds), title)
     steps = []
     shares = []
     for algorithm, colour in zip(_measure_steps_s(rows), cycle(COLOURS)):
@@ -53,10 +53,10 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         steps.append(Line(list(steps_s), heights_ms, algorithm, colour, marks="filled"))
         fracs = dict(sorted(by(runs, LATENCY, "perf/comm_frac").items()))
         shares.append(Line(list(fracs), [100 * frac for frac in fracs.values()], algorithm, colour, marks="filled"))
-    x = Axis("latency of a link", log=True, ticks={latency_s: seconds(latency_s) for latency_s in latencies})
+    x = PlotAxis("latency of a link", log=True, ticks={latency_s: seconds(latency_s) for latency_s in latencies})
     return join_in_two_columns(
-        lines(steps, x, Axis(milliseconds, log=True), title),
-        lines(shares, x, Axis("share of the time", limits=(-4, 104), suffix="%"), "Waiting for communication"),
+        lines(steps, x, PlotAxis(milliseconds, log=True), title),
+        lines(shares, x, PlotAxis("share of the time", limits=(-4, 104), suffix="%"), "Waiting for communication"),
     )
 
 

@@ -27,7 +27,7 @@ from experiments.lectures.locks import LOCKS
 from hardware.real.cores.topology import read_topology
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import join_in_two_columns
-from harness.compare.plots.style import COLOURS, GREY, Axis
+from harness.compare.plots.style import COLOURS, GREY, PlotAxis
 from harness.environment.limits import cpu_quota
 
 RATE = "algorithm.learning_rate"
@@ -107,11 +107,11 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     counts = sorted({row[WORKERS] for row in rows})
     styles = dict(zip(list_methods(rows), zip(cycle(COLOURS), cycle(SYMBOLS)), strict=False))  # (colour, symbol)
     ideal = Line(counts, [workers / counts[0] for workers in counts], "ideal", GREY, "dot", width=1, is_guide=True)
-    x = Axis("workers", log=True, ticks=counts)
+    x = PlotAxis("workers", log=True, ticks=counts)
     data_sets = measure_data_sets(rows)
     limits = _find_limits(data_sets, ideal)
-    speedup_axis = Axis(f"speedup in {name_clock(rows)} time", log=True, limits=limits, suffix="x")
-    efficiency_axis = Axis("statistical efficiency", limits=(0, None), suffix="x")
+    speedup_axis = PlotAxis(f"speedup in {name_clock(rows)} time", log=True, limits=limits, suffix="x")
+    efficiency_axis = PlotAxis("statistical efficiency", limits=(0, None), suffix="x")
     speedup_panels = []
     efficiency_panels = []
     for data, scalings in data_sets.items():

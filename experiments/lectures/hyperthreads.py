@@ -11,7 +11,7 @@ import plotly.graph_objects as go
 
 from experiments.lectures.lecture import WORKERS, Lecture, Row, by, format_factor, format_throughput, name_clock, where
 from harness.compare.plots.bars import bars
-from harness.compare.plots.style import BLUE, ORANGE, Axis
+from harness.compare.plots.style import BLUE, ORANGE, PlotAxis
 
 PLACES = {"fill": "separate cores", "spread": "separate cores", "siblings": "hyperthreads"}
 MODELS = {"shared": "one model", "replica_per_worker": "replicas"}
@@ -40,7 +40,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         for place, rate in rates.items():
             millions[f"{model}, {place}"] = [rate / 1e6]
     colours = [ORANGE if name.endswith("hyperthreads") else BLUE for name in millions]
-    x = Axis(f"million samples a {name_clock(rows)} second")
+    x = PlotAxis(f"million samples a {name_clock(rows)} second")
     return bars(millions, x, f"Throughput of {rows[0][WORKERS]} workers", colours)
 
 

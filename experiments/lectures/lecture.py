@@ -18,7 +18,7 @@ from omegaconf import OmegaConf
 
 from harness.compare.plots.catalogue import draw_plots, list_plots, overview
 from harness.compare.ranking.lines import TARGET
-from harness.compare.ranking.rows import Table, tables
+from harness.compare.ranking.rows import RankingTable, tables
 from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.runs import read_runs
 from harness.compare.text.answer import headlines
@@ -56,7 +56,7 @@ def conclude_sweep(rows: Sequence[Row]) -> str:
     return conclusion
 
 
-def _rank_rows(rows: Sequence[Row]) -> Table:
+def _rank_rows(rows: Sequence[Row]) -> RankingTable:
     """Return the table of a lecture's runs. A lecture without a target is about throughput."""
     runs, _ = read_runs(row["run/directory"] for row in rows)
     return tables(runs, chooses_targets=False)[0]  # there is a table for each problem

@@ -11,7 +11,7 @@ import plotly.graph_objects as go
 
 from experiments.lectures.lecture import THROUGHPUT, Lecture, Row, by, cores, format_throughput, name_clock
 from harness.compare.plots.bars import bars
-from harness.compare.plots.style import BLUE, GREY, Axis
+from harness.compare.plots.style import BLUE, GREY, PlotAxis
 
 LOCKS = {
     "none": "no lock",
@@ -32,7 +32,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
             millions[name] = [rate / 1e6 for rate in rates]
     colours = [BLUE if name == LOCKS["none"] else GREY for name in millions]
     workers = rows[0]["run/num_workers"]
-    x = Axis(f"million samples a {name_clock(rows)} second")
+    x = PlotAxis(f"million samples a {name_clock(rows)} second")
     return bars(millions, x, f"{workers} workers update one model", colours)
 
 

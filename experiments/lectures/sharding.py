@@ -17,7 +17,7 @@ import plotly.graph_objects as go
 from experiments.lectures.lecture import WORKERS, Lecture, Row, by, format_factor, format_time, name_clock
 from harness.compare.plots.bars import bars, stacked
 from harness.compare.plots.panels import side_by_side
-from harness.compare.plots.style import BLUE, BYTES, GREEN, GREY, ORANGE, SKY, Axis, unit
+from harness.compare.plots.style import BLUE, BYTES, GREEN, GREY, ORANGE, SKY, PlotAxis, unit
 from harness.terminal.numbers import format_quantity, written
 
 PARTS = {"parameter": "parameters", "gradient": "gradients", "optimizer": "optimiser", "activation": "activations"}
@@ -74,9 +74,9 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     sent_bars = {algorithm: [amount / sent_size] for algorithm, amount in sent.items()}
     steps_ms = {algorithm: [1e3 * step_s] for algorithm, step_s in _measure_steps_s(rows).items()}
     return side_by_side(
-        stacked(memory, Axis(name), title, (BLUE, SKY, GREEN, ORANGE), totals),
-        bars(sent_bars, Axis(sent_name), "Payload of all workers in a step", (GREY,)),
-        bars(steps_ms, Axis(f"{name_clock(rows)} ms"), "Time of a step", (GREY,)),
+        stacked(memory, PlotAxis(name), title, (BLUE, SKY, GREEN, ORANGE), totals),
+        bars(sent_bars, PlotAxis(sent_name), "Payload of all workers in a step", (GREY,)),
+        bars(steps_ms, PlotAxis(f"{name_clock(rows)} ms"), "Time of a step", (GREY,)),
     )
 
 

@@ -15,7 +15,7 @@ import plotly.graph_objects as go
 from experiments.lectures.lecture import Lecture, Row, by, format_time, name_clock, where
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
-from harness.compare.plots.style import BLUE, COLOURS, GREY, Axis
+from harness.compare.plots.style import BLUE, COLOURS, GREY, PlotAxis
 
 WORKERS = "run/num_workers"
 RATE = "algorithm.learning_rate"
@@ -61,10 +61,10 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         Line(list(by_workers), throughput, "samples per second", GREY, marks="filled"),
         Line(list(by_workers), to_target, "time to the target", BLUE, marks="filled"),
     ]
-    rate_axis = Axis("learning rate", log=True, ticks=sorted({row[RATE] for row in rows}))
-    epochs_axis = Axis("epochs to the target", log=True)
-    workers_axis = Axis("workers", log=True, ticks=list(by_workers))
-    speedup_axis = Axis(f"speedup in {name_clock(rows)} time", log=True, suffix="x")
+    rate_axis = PlotAxis("learning rate", log=True, ticks=sorted({row[RATE] for row in rows}))
+    epochs_axis = PlotAxis("epochs to the target", log=True)
+    workers_axis = PlotAxis("workers", log=True, ticks=list(by_workers))
+    speedup_axis = PlotAxis(f"speedup in {name_clock(rows)} time", log=True, suffix="x")
     return side_by_side(
         lines(curves, rate_axis, epochs_axis, "Learning rates that reach the target", names="ends"),
         lines(speedups, workers_axis, speedup_axis, "Speedup with the best learning rate"),

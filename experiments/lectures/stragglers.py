@@ -12,7 +12,7 @@ import plotly.graph_objects as go
 
 from experiments.lectures.lecture import WORKERS, Lecture, Row, by, format_factor, format_time, name_clock
 from harness.compare.plots.bars import bars
-from harness.compare.plots.style import BLUE, GREY, Axis
+from harness.compare.plots.style import BLUE, GREY, PlotAxis
 from harness.compare.text.sentences import counted
 
 CONSISTENCY = "algorithm.consistency"
@@ -35,7 +35,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
             times_ms[name] = [1e3 * row[TIME] for row in runs]
     colours = [BLUE if name.startswith("async") else GREY for name in times_ms]
     title = f"Time to the target with {rows[0][WORKERS]} workers"
-    return bars(times_ms, Axis(f"{name_clock(rows)} ms"), title, colours)
+    return bars(times_ms, PlotAxis(f"{name_clock(rows)} ms"), title, colours)
 
 
 def lesson(rows: Sequence[Row]) -> str:

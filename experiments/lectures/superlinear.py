@@ -21,7 +21,7 @@ from experiments.lectures.lecture import (
 )
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import join_in_two_columns
-from harness.compare.plots.style import BLUE, GREY, Axis
+from harness.compare.plots.style import BLUE, GREY, PlotAxis
 from harness.compare.text.sentences import counted
 
 LEAST_GAIN = 1.02  # a smaller factor over the ideal speedup does not count as superlinear
@@ -33,7 +33,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     counts = list(measured)
     throughputs = by(rows, WORKERS, THROUGHPUT)
     millions = [throughputs[workers] / workers / 1e6 for workers in counts]
-    x = Axis("workers that divide the data", log=True, ticks=counts)
+    x = PlotAxis("workers that divide the data", log=True, ticks=counts)
     speedup = [
         Line(counts, counts, "linear speedup", GREY, "dot"),
         Line(counts, list(measured.values()), "runs", BLUE, marks="filled"),
@@ -42,9 +42,9 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         Line(counts, [millions[0]] * len(counts), "linear speedup", GREY, "dot"),
         Line(counts, millions, "runs", BLUE, marks="filled"),
     ]
-    rate = Axis(f"million samples a {name_clock(rows)} second", limits=(0, None))
+    rate = PlotAxis(f"million samples a {name_clock(rows)} second", limits=(0, None))
     return join_in_two_columns(
-        lines(speedup, x, Axis(f"speedup in {name_clock(rows)} time", log=True, suffix="x"), "Speedup"),
+        lines(speedup, x, PlotAxis(f"speedup in {name_clock(rows)} time", log=True, suffix="x"), "Speedup"),
         lines(per_worker, x, rate, "Throughput of each worker"),
     )
 

@@ -10,7 +10,7 @@ import plotly.graph_objects as go
 
 from experiments.lectures.lecture import Lecture, Row, by, format_factor, format_time, name_clock
 from harness.compare.plots.bars import bars
-from harness.compare.plots.style import BLUE, Axis
+from harness.compare.plots.style import BLUE, PlotAxis
 
 FORMAT = "hardware.compute.matmul_precision"
 
@@ -23,7 +23,9 @@ def steps_s(rows: Sequence[Row]) -> dict[str, float]:
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a bar for the time of a step with matmuls of each format."""
     heights = {name: [step_s] for name, step_s in steps_s(rows).items()}
-    return bars(heights, Axis(f"{name_clock(rows)} seconds"), "Time of a step, by the format of its matmuls", (BLUE,))
+    return bars(
+        heights, PlotAxis(f"{name_clock(rows)} seconds"), "Time of a step, by the format of its matmuls", (BLUE,)
+    )
 
 
 def lesson(rows: Sequence[Row]) -> str:

@@ -14,7 +14,7 @@ import plotly.graph_objects as go
 from experiments.lectures.lecture import Lecture, Row, format_factor, format_throughput, name_clock
 from hardware.real.cores.simd import supported
 from harness.compare.plots.bars import bars
-from harness.compare.plots.style import BLUE, Axis
+from harness.compare.plots.style import BLUE, PlotAxis
 
 LEVEL = "hardware.simd"
 PEAK = "hardware.compute.flops_per_s.float32"
@@ -38,7 +38,7 @@ def paces(rows: Sequence[Row]) -> dict[str, list[float]]:
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a bar for the throughput with each width of vectors."""
     title = "Throughput, by the width of vectors"
-    return bars(paces(rows), Axis(f"samples a {name_clock(rows)} second"), title, (BLUE,))
+    return bars(paces(rows), PlotAxis(f"samples a {name_clock(rows)} second"), title, (BLUE,))
 
 
 def lesson(rows: Sequence[Row]) -> str:

@@ -16,7 +16,7 @@ import plotly.graph_objects as go
 
 from experiments.sweeping import SEEDS, Case, Experiment, Figures, Row, choose_best, mean, short, where
 from harness.compare.plots.lines import Line, lines
-from harness.compare.plots.style import BLUE, GREEN, ORANGE, RED, Axis, bits_per_s
+from harness.compare.plots.style import BLUE, GREEN, ORANGE, RED, PlotAxis, bits_per_s
 
 PERIODS = (1, 2, 4, 8, 16, 32, 64, 128)
 STEPS = (0.2, 0.4, 0.8)  # learning rates tried; the best of a period counts
@@ -89,8 +89,10 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         best = min(range(len(PERIODS)), key=times_s.__getitem__)
         curves.append(Line(PERIODS, times_s, bits_per_s(bandwidth), colour, marks="filled"))
         curves.append(Line([PERIODS[best]], [times_s[best]], colour=colour, stroke="", marks="ring"))
-    period = Axis("steps between two averages (ring: the best)", log=True, ticks=PERIODS)
-    return lines(curves, period, Axis("virtual s to the target", log=True), "8 workers whose data differ, by bandwidth")
+    period = PlotAxis("steps between two averages (ring: the best)", log=True, ticks=PERIODS)
+    return lines(
+        curves, period, PlotAxis("virtual s to the target", log=True), "8 workers whose data differ, by bandwidth"
+    )
 
 
 EXPERIMENT = Experiment(Path(__file__).parent, CASES, figures, draw)

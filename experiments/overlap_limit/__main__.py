@@ -9,7 +9,7 @@ import plotly.graph_objects as go
 from experiments.sweeping import Case, Experiment, Figures, Row, mean, short
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
-from harness.compare.plots.style import BLUE, GREEN, GREY, RED, SKY, Axis
+from harness.compare.plots.style import BLUE, GREEN, GREY, RED, SKY, PlotAxis
 
 WORKERS, STEPS, BATCH = 4, 4, 4
 SHAPE = {"layers": 6, "width": 128, "hidden": 384, "heads": 4, "key_value_heads": 4, "context": 64, "vocabulary": 256}
@@ -100,10 +100,10 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         shares = [hidden(rows, method, bandwidth) for bandwidth in BANDWIDTHS]
         hiding.append(Line(ratios, shares, colour=colour, marks="filled"))
     parts = {0.125: "1/8", 0.25: "1/4", 0.5: "1/2", 1: "1", 2: "2", 4: "4"}
-    x = Axis("FSDP's communication / computing", log=True, ticks=parts)
+    x = PlotAxis("FSDP's communication / computing", log=True, ticks=parts)
     return side_by_side(
-        lines(steps, x, Axis("step / computing", log=True, ticks=(1, 2, 4)), "Dotted: all hidden, and nothing"),
-        lines(hiding, x, Axis(limits=(0, 1)), "Share of communication that is hidden"),
+        lines(steps, x, PlotAxis("step / computing", log=True, ticks=(1, 2, 4)), "Dotted: all hidden, and nothing"),
+        lines(hiding, x, PlotAxis(limits=(0, 1)), "Share of communication that is hidden"),
     )
 
 

@@ -11,7 +11,7 @@ from experiments.sweeping import Case, Experiment, Figures, Row, mean, short
 from harness.compare.plots.bars import bars
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
-from harness.compare.plots.style import BLUE, GREEN, GREY, RED, Axis
+from harness.compare.plots.style import BLUE, GREEN, GREY, RED, PlotAxis
 
 WORKERS = (1, 2, 4, 8)
 BATCH, WIDTH = 1024, 256
@@ -112,11 +112,11 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     waits = {order: [quoted[order]["not_computing"]] for order in ORDERS}
     gains = {order: f"{quoted[order]['speedup']:.2g}x" for order in ORDERS}
     bubbles = {order: quoted[order]["bubble"] for order in ORDERS}
-    count = Axis("micro-batches of a batch of 1,024", log=True, ticks=MICRO_BATCHES)
-    idle = Axis("share of time in which a worker does not compute", limits=(0, 1))
+    count = PlotAxis("micro-batches of a batch of 1,024", log=True, ticks=MICRO_BATCHES)
+    idle = PlotAxis("share of time in which a worker does not compute", limits=(0, 1))
     title = f"{DEEPEST} workers, {BUSY} micro-batches; red: the bubble"
     return side_by_side(
-        lines(drawn, count, Axis("speedup in throughput"), "GPipe: dots simulated, lines in closed form"),
+        lines(drawn, count, PlotAxis("speedup in throughput"), "GPipe: dots simulated, lines in closed form"),
         bars(waits, idle, title, (BLUE,), gains, bubbles),
     )
 

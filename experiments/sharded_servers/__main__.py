@@ -8,7 +8,7 @@ import plotly.graph_objects as go
 
 from experiments.sweeping import Case, Experiment, Figures, Row, mean, short
 from harness.compare.plots.lines import Line, lines
-from harness.compare.plots.style import BLUE, GREY, ORANGE, SKY, Axis, seconds
+from harness.compare.plots.style import BLUE, GREY, ORANGE, SKY, PlotAxis, seconds
 
 LATENCIES_S = (1e-5, 1e-4, 1e-3, 1e-2)
 SERVERS = (1, 2, 4, 8)
@@ -52,8 +52,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         method_gains = [by_method[method] for by_method in gains.values()]
         curves.append(Line(LATENCIES_S, method_gains, method, colour, marks="filled"))
     ticks = {latency_s: seconds(latency_s) for latency_s in LATENCIES_S}
-    latency = Axis("latency of a link, at 1 Gb/s", log=True, ticks=ticks)
-    gain = Axis("throughput over that of ring all-reduce", limits=(0, 6.8), suffix="x")
+    latency = PlotAxis("latency of a link, at 1 Gb/s", log=True, ticks=ticks)
+    gain = PlotAxis("throughput over that of ring all-reduce", limits=(0, 6.8), suffix="x")
     return lines(curves, latency, gain, "8 workers, batches of 16, the same steps")
 
 

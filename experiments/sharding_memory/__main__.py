@@ -10,7 +10,7 @@ from experiments.sweeping import Case, Experiment, Figures, Row, mean, short
 from harness.compare.plots.bars import stacked
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
-from harness.compare.plots.style import BLUE, GREEN, ORANGE, RED, SKY, Axis
+from harness.compare.plots.style import BLUE, GREEN, ORANGE, RED, SKY, PlotAxis
 
 WORKERS = (1, 2, 4, 8, 16)
 SHAPE = {"layers": 4, "width": 128, "hidden": 384, "heads": 4, "key_value_heads": 4, "context": 64, "vocabulary": 512}
@@ -75,14 +75,14 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         measured = [states_bytes(rows, method, workers) / PARAMETERS for workers in WORKERS]
         curves += [Line(fine_workers, predicted, colour=colour, width=1)]
         curves += [Line(WORKERS, measured, method, colour, stroke="", marks="filled")]
-    workers = Axis("workers that share a model out", log=True, ticks=WORKERS)
-    size = Axis("bytes of a worker for a parameter", log=True, ticks=(1, 2, 4, 8, 16))
+    workers = PlotAxis("workers that share a model out", log=True, ticks=WORKERS)
+    size = PlotAxis("bytes of a worker for a parameter", log=True, ticks=(1, 2, 4, 8, 16))
     kept_mib = {}
     for method in METHODS:
         kept_mib[method] = {part: kept_bytes(rows, method, WORKERS[-1], part) / 2**20 for part in PARTS}
     return side_by_side(
         lines(curves, workers, size, "Parameters, gradients and Adam's state"),
-        stacked(kept_mib, Axis("MiB of a worker"), "Of 16 workers, with activations", (BLUE, SKY, GREEN, ORANGE)),
+        stacked(kept_mib, PlotAxis("MiB of a worker"), "Of 16 workers, with activations", (BLUE, SKY, GREEN, ORANGE)),
     )
 
 

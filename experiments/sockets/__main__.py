@@ -9,7 +9,7 @@ import plotly.graph_objects as go
 from experiments.sweeping import FEW_ROWS, Case, Experiment, Figures, Row, mean, short, where
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
-from harness.compare.plots.style import BLUE, GREEN, GREY, RED, Axis
+from harness.compare.plots.style import BLUE, GREEN, GREY, RED, PlotAxis
 
 WORKERS = (1, 2, 4, 8, 16, 32, 64)
 SHARINGS = {"shared": "one model", "replica_per_node": "one a socket", "replica_per_worker": "one a worker"}
@@ -55,8 +55,8 @@ def figures(rows: Sequence[Row]) -> Figures:
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a picture of the speedups in throughput and in time to the target, by workers."""
     colours = dict(zip(SHARINGS, (RED, GREEN, BLUE), strict=True))
-    workers = Axis("workers on four sockets", log=True, ticks=WORKERS)
-    gain = Axis(log=True, ticks=(0.5, *WORKERS), suffix="x")
+    workers = PlotAxis("workers on four sockets", log=True, ticks=WORKERS)
+    gain = PlotAxis(log=True, ticks=(0.5, *WORKERS), suffix="x")
     panels = []
     for title, curves in figures(rows).items():
         drawn = [Line(WORKERS, WORKERS, "ideal", GREY, "dot")]

@@ -23,7 +23,7 @@ import torch
 from experiments.pictures import save
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import join_in_two_columns
-from harness.compare.plots.style import BLUE, GREY, RED, Axis
+from harness.compare.plots.style import BLUE, GREY, RED, PlotAxis
 from harness.errors import require
 from harness.problems.base import Problem
 from harness.runner.build import build_setup
@@ -95,8 +95,8 @@ def measure_speedups(real: dict[str, Setup], twins: dict[str, Setup], repeats: i
 def draw_speedups(rows: Sequence[Row], num_workers: int) -> go.Figure:
     """Return a panel for each popularity. Bands go from the lowest to the highest measured speedup."""
     top = 1.05 * max(num_workers, *(max(row["simulated"], *row["real"]) for row in rows))
-    x_axis = Axis("features for each nonzero of a row", log=True, ticks={n: f"{n:,}" for n in SPARSITIES})
-    y_axis = Axis(f"throughput of {num_workers} cores over one", limits=(0, top), suffix="x")
+    x_axis = PlotAxis("features for each nonzero of a row", log=True, ticks={n: f"{n:,}" for n in SPARSITIES})
+    y_axis = PlotAxis(f"throughput of {num_workers} cores over one", limits=(0, top), suffix="x")
     panels = []
     for popularity, title in POPULARITIES.items():
         curves = [Line(SPARSITIES, [1] * len(SPARSITIES), colour=GREY, stroke="dot")]

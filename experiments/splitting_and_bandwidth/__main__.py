@@ -8,7 +8,7 @@ import plotly.graph_objects as go
 
 from experiments.sweeping import Case, Experiment, Figures, Row, mean, short
 from harness.compare.plots.lines import Line, lines
-from harness.compare.plots.style import BLUE, GREEN, ORANGE, RED, Axis, bits_per_s
+from harness.compare.plots.style import BLUE, GREEN, ORANGE, RED, PlotAxis, bits_per_s
 
 WORKERS, GLOBAL_BATCH = 8, 16
 LAYERS, WIDTH, HIDDEN, CONTEXT, VOCABULARY = 2, 256, 704, 128, 512  # the sizes of the transformer
@@ -96,8 +96,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         throughputs = [GLOBAL_BATCH / step_s(rows, bandwidth, method) for bandwidth in BANDWIDTHS]
         curves.append(Line(BANDWIDTHS, throughputs, method, colour, marks="filled"))
     ticks = {bandwidth: bits_per_s(bandwidth) for bandwidth in BANDWIDTHS[::2]}
-    x_axis = Axis("bandwidth of a port", log=True, ticks=ticks)
-    y_axis = Axis("samples/s of 8 workers", log=True, ticks=(5, 10, 20, 50, 100, 200, 500), limits=(4, 700))
+    x_axis = PlotAxis("bandwidth of a port", log=True, ticks=ticks)
+    y_axis = PlotAxis("samples/s of 8 workers", log=True, ticks=(5, 10, 20, 50, 100, 200, 500), limits=(4, 700))
     return lines(curves, x_axis, y_axis, "Dotted: bandwidth / bytes of a sample")
 
 

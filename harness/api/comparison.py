@@ -12,7 +12,7 @@ lazy import pandas as pd
 lazy import plotly.graph_objects as go
 
 from harness.api.notebook import print_once
-from harness.compare.ranking.rows import Table, tables
+from harness.compare.ranking.rows import RankingTable, tables
 from harness.compare.reading.frames import make_frame, tabulate_evaluations, tabulate_runs
 from harness.compare.reading.naming import distinguished
 from harness.compare.reading.roles import change_roles
@@ -170,7 +170,7 @@ class Comparison:
 
     @cached_property
     @advise_python_caller()
-    def _tables(self) -> list[Table]:
+    def _tables(self) -> list[RankingTable]:
         return tables(self._runs, self._metrics)
 
     @advise_python_caller()

@@ -74,7 +74,9 @@ def find_changed_attributes(problem: Problem) -> ChangedAttributes:
         rank_loss = problem._build_rank_loss(device)  # a loss object is either copied for each rank, or shared by all
         shared_loss = problem._find_shared_loss(device)
         with use_rank_loss(rank_loss), warnings.catch_warnings(action="ignore"):
-            attributes = _classify(_DryRun(problem, model, shared_loss if rank_loss is None else rank_loss.function))
+            attributes = _classify(
+                _ThrowawayTraining(problem, model, shared_loss if rank_loss is None else rank_loss.function)
+            )
         return attributes._replace(is_loss_shared=shared_loss is not None)
     return ChangedAttributes()  # the dry run has failed, and the guard has suppressed its error
 
@@ -94,7 +96,7 @@ class _Part(NamedTuple):
     is_kept: bool
 
 
-class _DryRun:
+class _ThrowawayTraining:
     """Trains a throwaway model for a few passes, as often as a test needs that, and restores its attributes."""
 
     def __init__(self, problem: Problem, model: nn.Module, loss: Callable | None) -> None:
@@ -219,7 +221,7 @@ class _DryRun:
         self.sizes.append(sizes)
 
 
-def _classify(run: _DryRun) -> ChangedAttributes:
+def _classify(run: _ThrowawayTraining) -> ChangedAttributes:
     """Take the training passes, and classify the attributes that they change."""
     with run.train(takes_readings=True) as (initial_model, initial_loss):
         changed = run.of_model.list_changed()
@@ -272,14 +274,14 @@ def _follows_batch(sizes: list[Any], larger_sizes: list[Any], larger_batch: int)
     return False
 
 
-def _list_set_once(run: _DryRun, changed: Sequence[Attribute]) -> list[Attribute]:
+def _list_set_once(run: _ThrowawayTraining, changed: Sequence[Attribute]) -> list[Attribute]:
     """Return the attributes that only the first pass has changed, in modules where these are not only numbers."""
     set_once = [attribute for attribute in changed if run.of_model.is_settled(attribute)]
     paths = {path for path, name in set_once if type(vars(run.modules[path])[name]) not in (bool, int, float)}
     return [(path, name) for path, name in set_once if path in paths]
 
 
-def _list_logs(run: _DryRun, attributes: Sequence[Attribute]) -> list[Attribute]:
+def _list_logs(run: _ThrowawayTraining, attributes: Sequence[Attribute]) -> list[Attribute]:
     """Return the attributes that have grown in every pass, if the loss in eval mode does not depend on them."""
     logs = []
     for path, name in attributes:
@@ -295,7 +297,7 @@ def _list_logs(run: _DryRun, attributes: Sequence[Attribute]) -> list[Attribute]
     return [] if run.is_needed(logs, is_training=False, if_noisy=True) else logs
 
 
-def _list_lost_parts(run: _DryRun, attribute: Attribute) -> list[Path]:
+def _list_lost_parts(run: _ThrowawayTraining, attribute: Attribute) -> list[Path]:
     """Return the places of an attribute's objects that a new model lacks, or whose changes cannot be written to it."""
     path = attribute[0]
     owners = [module for outer, module in run.modules.items() if path == outer or path.startswith(f"{outer}.")]
@@ -311,7 +313,7 @@ def _list_lost_parts(run: _DryRun, attribute: Attribute) -> list[Path]:
     return lost
 
 
-def _is_changed_in_place(run: _DryRun, attribute: Attribute) -> bool:
+def _is_changed_in_place(run: _ThrowawayTraining, attribute: Attribute) -> bool:
     """Return whether the last pass has changed an object that a checkpoint lacks, and has not replaced it."""
     for place in _list_lost_parts(run, attribute):
         before = run.parts[-2].get(attribute, {}).get(place)

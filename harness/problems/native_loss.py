@@ -31,12 +31,12 @@ class PassesTaken:
     directly: bool = False
 
 
-class _Thread(threading.local):
+class _ThreadPasses(threading.local):
     def __init__(self) -> None:
         self.passes = PassesTaken()
 
 
-_thread = _Thread()
+_thread = _ThreadPasses()
 
 
 @contextmanager
@@ -83,7 +83,7 @@ class NativeLoss(Problem):
             return self.torch_loss(model, samples)
         _thread.passes.through_autograd = True
         run = partial(self._run_pass, samples)
-        return _Pass.apply(run, partial(self.torch_loss, model, samples), *weights)
+        return _FusedLoss.apply(run, partial(self.torch_loss, model, samples), *weights)
 
     def add_gradient_natively(self, model: nn.Module, samples: Samples) -> bool:
         """Do the work of `loss(model, samples).backward()` without autograd if possible, and return whether it was."""
@@ -121,7 +121,7 @@ class NativeLoss(Problem):
         return weights if shapes == native.shapes else []
 
 
-class _Pass(torch.autograd.Function):
+class _FusedLoss(torch.autograd.Function):
     """Computes the gradients together with the loss, while the rows are in the cache, and scales them in `backward`."""
 
     @staticmethod

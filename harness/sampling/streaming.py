@@ -67,7 +67,7 @@ class Streamed(DataPolicy):
         return shared_by_all(num_samples, budget, rank, len(nodes))
 
 
-class Stream:
+class DataServerClient:
     """A worker's connection to its data server.
 
     Args:

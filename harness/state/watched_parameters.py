@@ -29,7 +29,7 @@ _FIXES = {
 }
 
 
-class _Seen(NamedTuple):
+class _InitialParameter(NamedTuple):
     """A parameter as it was before the first batch. `version` is None if the algorithm preserves writes to it."""
 
     name: str
@@ -57,10 +57,14 @@ class WatchedParameters:
         self.rewritten = rewritten
         # The references are weak, since a pipeline stage frees the modules of other stages.
         self._models: list[WeakValueDictionary[str, nn.Module]] = []
-        self._seen = WeakKeyDictionary[nn.Module, list[_Seen]]()  # the records that `begin` has made
-        self._copies: list[_Seen] = []  # the records that `add_copies` has made
-        self._guarded: dict[int, _Seen] = {}  # by id, the parameters to which a write would be lost, and is refused
-        self._aliases: list[tuple[_Seen, torch.Tensor]] = []  # the results of `parameter.data` since the last check
+        self._seen = WeakKeyDictionary[nn.Module, list[_InitialParameter]]()  # the records that `begin` has made
+        self._copies: list[_InitialParameter] = []  # the records that `add_copies` has made
+        self._guarded: dict[
+            int, _InitialParameter
+        ] = {}  # by id, the parameters to which a write would be lost, and is refused
+        self._aliases: list[
+            tuple[_InitialParameter, torch.Tensor]
+        ] = []  # the results of `parameter.data` since the last check
         self._checksums: dict[int, int] = {}  # the initial checksums of the guarded frozen parameters, by id
 
     @contextmanager
@@ -125,7 +129,7 @@ class WatchedParameters:
         """Return the modules that are still in memory, with their paths."""
         return (pair for modules in self._models for pair in modules.items())
 
-    def _record_parameters(self, path: str, module: nn.Module) -> Iterator[_Seen]:
+    def _record_parameters(self, path: str, module: nn.Module) -> Iterator[_InitialParameter]:
         """Yield a record of each plain parameter of a module, and guard those whose writes the algorithm would lose."""
         for attribute, parameter in module._parameters.items():
             if parameter is None or not _is_plain(parameter):
@@ -134,7 +138,9 @@ class WatchedParameters:
             kind: Kind = "trainable" if parameter.requires_grad else "frozen"
             is_lost = kind in self._lost and not self._is_rewritten(parameter)
             version = parameter._version if is_lost else None
-            record = _Seen(name, attribute, parameter, kind, version, parameter.untyped_storage(), parameter.grad)
+            record = _InitialParameter(
+                name, attribute, parameter, kind, version, parameter.untyped_storage(), parameter.grad
+            )
             if is_lost:
                 _wrap_data()
                 self._guarded.setdefault(id(parameter), record)
@@ -167,7 +173,7 @@ def _get_parameter(module: nn.Module, attribute: str) -> nn.Parameter | None:
     return table[attribute] if attribute in table else None
 
 
-def _check_memory(record: _Seen) -> None:
+def _check_memory(record: _InitialParameter) -> None:
     """Refuse a parameter that has been written to, given other memory or unfrozen since it was recorded."""
     parameter = record.parameter
     if record.version is not None:  # the algorithm would lose any write to this parameter
@@ -182,7 +188,7 @@ def _check_memory(record: _Seen) -> None:
         raise UserError(f"the model unfreezes the parameter {record.name} {_LATE}, and no optimizer has it: {fix}")
 
 
-def _check_place(record: _Seen, module: nn.Module) -> None:
+def _check_place(record: _InitialParameter, module: nn.Module) -> None:
     """Refuse a parameter that its module no longer holds, or whose gradient is another tensor by now."""
     if _get_parameter(module, record.attribute) is not record.parameter:
         fix = "write `weight.data.copy_(new)` in place of a new nn.Parameter"
@@ -193,7 +199,7 @@ def _check_place(record: _Seen, module: nn.Module) -> None:
         raise UserError(f"{cause}, so the optimizer would miss it: {fix}")
 
 
-def _make_change_error(record: _Seen) -> UserError:
+def _make_change_error(record: _InitialParameter) -> UserError:
     cause = f"the forward pass changes the parameter {record.name} {_LATE}"
     return UserError(f"{cause}, which this algorithm would lose: {_FIXES[record.kind]}")
 

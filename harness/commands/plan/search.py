@@ -88,7 +88,7 @@ def search(question: PlanQuestion, top: int, everything: bool, progress: Progres
             larger, *others = (probed for probed in results if isinstance(probed, Prediction))
             estimates = Estimates(Model(question, dict(zip(kinds, others, strict=True)), larger))
             done = partial(_advance, update, len(probes), outcome, most)
-            _Search(question, estimates, predict_all, outcome, left, done).simulate_fastest(top, most, everything)
+            _LayoutSearch(question, estimates, predict_all, outcome, left, done).simulate_fastest(top, most, everything)
             if not outcome.simulated:
                 raise _explain_no_layout(question, outcome)
             if not outcome.fitting:
@@ -131,7 +131,7 @@ class _Allowed:
 
 
 @dataclass
-class _Search:
+class _LayoutSearch:
     """The search on one cluster. It reads results in the order in which they were started, so it is reproducible."""
 
     question: PlanQuestion
@@ -283,7 +283,7 @@ def _find_fewest_gpus(
     for gpus in _list_larger_clusters(question):
         larger = question.with_gpus(gpus)
         left = allowed.of(larger, outcome := Found(0))
-        search = _Search(larger, estimates, predict_all, outcome, left, done)
+        search = _LayoutSearch(larger, estimates, predict_all, outcome, left, done)
         search.simulate_most_frugal(search.may_fit(left))
         if outcome.fitting:
             return larger, outcome.fitting[0]

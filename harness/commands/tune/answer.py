@@ -28,8 +28,8 @@ from harness.commands.tune.ranking import join_clocks, rank_runs, read_final_run
 from harness.commands.tune.study import BestRow
 from harness.compare.grouping.statistics import Interval, geometric_mean
 from harness.compare.ranking.best_baseline import TUNED
-from harness.compare.ranking.lines import TARGET, Line
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.lines import TARGET, RankedLine
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.reading.run import ComparedRun
 from harness.compare.verdict import contests
 from harness.compare.verdict.duels import is_slowdown
@@ -62,7 +62,7 @@ class MeasuredRow:
 
     winner: BestRow
     runs: Sequence[ComparedRun]
-    line: Line | None = None
+    line: RankedLine | None = None
 
     @cached_property
     def summaries(self) -> dict[int, Mapping[str, Any]]:
@@ -94,7 +94,7 @@ class MeasuredRow:
 
     @property
     def speedups(self) -> Mapping[str, Interval]:
-        """The `Line.speedups` of the row; empty unless it has a speedup to the target."""
+        """The `RankedLine.speedups` of the row; empty unless it has a speedup to the target."""
         return self.line.speedups if self.line and "time_to_target" in self.line.speedups else {}
 
     def samples(self, key: str) -> list[list[float]]:
@@ -190,7 +190,7 @@ class TunedRows:
         }
 
 
-def rank_winners(of_problem: Sequence[TunedRows]) -> Table | None:
+def rank_winners(of_problem: Sequence[TunedRows]) -> RankingTable | None:
     """Return the table of one problem's contests, which differ in their clock; None if no row has a run."""
     return join_clocks([contest.table for contest in of_problem if contest.table])
 

@@ -9,7 +9,7 @@ from harness.commands.tune import lines
 from harness.commands.tune.answer import MeasuredRow, TunedRows, describe_repeating_call, rank_winners, why_not
 from harness.commands.tune.study import grouped
 from harness.compare.ranking.lines import TARGET
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.text.brief import count_further_doubts, show_conclusion, show_ranking
 from harness.compare.text.caveats import list_doubts
 from harness.compare.text.deciding import LABEL, describe_open_duels
@@ -52,7 +52,9 @@ def _find_advised_row(contest: TunedRows) -> MeasuredRow:
     return contest.rows[0]
 
 
-def list_tuning_doubts(contests: Sequence[TunedRows], ranked: Sequence[Table], folder: Path | None) -> list[Doubt]:
+def list_tuning_doubts(
+    contests: Sequence[TunedRows], ranked: Sequence[RankingTable], folder: Path | None
+) -> list[Doubt]:
     """Return the ranked doubts about some contests, given the tables of their runs."""
     num_seeds = max(len(contest.rows[0].winner.runs) for contest in contests)
     doubts = [*_doubt_missing_rows(contests), *_doubt_seeds(ranked, num_seeds, folder)]
@@ -75,7 +77,7 @@ def _doubt_missing_rows(contests: Sequence[TunedRows]) -> Iterator[Doubt]:
                 yield Doubt(MISSED_TARGET, "no result", f"{row.winner.row} has no result, since {why_not(row)}")
 
 
-def _doubt_seeds(ranked: Sequence[Table], num_seeds: int, folder: Path | None) -> Iterator[Doubt]:
+def _doubt_seeds(ranked: Sequence[RankingTable], num_seeds: int, folder: Path | None) -> Iterator[Doubt]:
     """Yield a doubt with the command that adds about as many seeds as the undecided contests need, if there are any."""
     contests = []
     for table in ranked:

@@ -21,8 +21,8 @@ from harness.compare.plots.catalogue import draw_plots, list_plots
 from harness.compare.plots.facets import share_axis
 from harness.compare.plots.lines import Line, Stroke, lines
 from harness.compare.plots.looks import choose_shape
-from harness.compare.plots.style import GREY, INK, Axis, mark_timed, pale
-from harness.compare.ranking.rows import Table
+from harness.compare.plots.style import GREY, INK, PlotAxis, mark_timed, pale
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.reports import report
 from harness.compare.reports.export import Captioned, name_figures, write_drawn
 from harness.compare.reports.html_tables import show_ranking
@@ -95,14 +95,14 @@ def _group_by_problem(answers: Sequence[Answered]) -> list[list[Answered]]:
     return grouped(answers, lambda answer: answer[0].rows[0].winner.row.contest[:2])  # by problem and target, not clock
 
 
-def _draw_panels(table: Table | None) -> dict[str, Captioned]:
+def _draw_panels(table: RankingTable | None) -> dict[str, Captioned]:
     """Return the main figures of a comparison that have data, by name."""
     if not table:
         return {}
     return name_figures(draw_plots(table, [plot for plot in list_plots(table) if plot.is_panel]))
 
 
-def _list_details(table: Table | None, panels: Mapping[str, Captioned]) -> list[tuple[str, str]]:
+def _list_details(table: RankingTable | None, panels: Mapping[str, Captioned]) -> list[tuple[str, str]]:
     """Return the details of a comparison, and the caveats of the panels."""
     details = list_details(table) if table else []
     for _, figure in panels.values():
@@ -160,20 +160,20 @@ def figures(contest: TunedRows, scalings: Sequence[ScalingRows]) -> dict[str, go
     parts = {  # the lines, the two axes and the title of each figure
         "speedup_over_workers": (
             speedups,
-            Axis("workers", log=True, ticks=workers),
-            share_axis(Axis(f"speedup to the target, in {clock}", log=True, suffix="x"), speedups),
+            PlotAxis("workers", log=True, ticks=workers),
+            share_axis(PlotAxis(f"speedup to the target, in {clock}", log=True, suffix="x"), speedups),
             "Speedup over workers",
         ),
         "epochs_over_learning_rate": (
             rates,
-            Axis("learning rate", log=True),
-            Axis("epochs to the target", log=True),
+            PlotAxis("learning rate", log=True),
+            PlotAxis("epochs to the target", log=True),
             "Epochs over the learning rate",
         ),
         "steps_over_batch": (
             steps,
-            Axis("global batch, samples", log=True),
-            Axis("steps to the target", log=True),
+            PlotAxis("global batch, samples", log=True),
+            PlotAxis("steps to the target", log=True),
             "Steps over the global batch",
         ),
     }

@@ -7,7 +7,7 @@ from harness.commands.tune.study import BestRow
 from harness.compare.grouping.cells import Cell
 from harness.compare.ranking.baselines import against
 from harness.compare.ranking.best_baseline import TUNED, Baseline
-from harness.compare.ranking.rows import Table, rank_against
+from harness.compare.ranking.rows import RankingTable, rank_against
 from harness.compare.ranking.unnamed import TUNED_SETTINGS
 from harness.compare.reading.roles import assign_roles
 from harness.compare.reading.run import ComparedRun
@@ -41,7 +41,9 @@ def read_final_runs(winner: BestRow) -> list[ComparedRun]:
     return relabelled
 
 
-def rank_runs(runs_by_row: Sequence[Sequence[ComparedRun]], baseline_runs: Sequence[ComparedRun]) -> Table | None:
+def rank_runs(
+    runs_by_row: Sequence[Sequence[ComparedRun]], baseline_runs: Sequence[ComparedRun]
+) -> RankingTable | None:
     """Return the table of one clock's rows, with their speedups against the tuned baseline; None without any run."""
     cells = [Cell(runs) for runs in runs_by_row if runs]
     if not baseline_runs:
@@ -50,7 +52,7 @@ def rank_runs(runs_by_row: Sequence[Sequence[ComparedRun]], baseline_runs: Seque
     return _rank_cells([_compare_cell(cell, baseline) for cell in cells], [baseline])
 
 
-def join_clocks(tables: Sequence[Table]) -> Table | None:
+def join_clocks(tables: Sequence[RankingTable]) -> RankingTable | None:
     """Return one table with the rows and the baselines of a problem's tables on each clock; None without any."""
     cells = []
     baselines: list[Baseline] = []
@@ -67,7 +69,7 @@ def _compare_cell(cell: Cell, baseline: Baseline) -> Cell:
     return Cell([run.changed(summary={**run.summary, TUNED: True}) for run in compared])
 
 
-def _rank_cells(cells: Sequence[Cell], baselines: Sequence[Baseline]) -> Table | None:
+def _rank_cells(cells: Sequence[Cell], baselines: Sequence[Baseline]) -> RankingTable | None:
     """Rank cells, whose runs get roles by which the seeds of a row are averaged, even if its data follow the seed.
 
     Each value of a swept setting is tuned in a row of its own, even if it is a seed, as `algorithm.mixing.seed` is.

@@ -10,15 +10,15 @@ from harness.compare.plots import captions
 from harness.compare.plots.lines import Line, agreement, lines
 from harness.compare.plots.looks import Look, series, twins, workers_axis
 from harness.compare.plots.selection import Selection
-from harness.compare.plots.style import GREY, Axis, unit
+from harness.compare.plots.style import GREY, PlotAxis, unit
 from harness.compare.ranking.errors import TOLERANCE, predicted
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.rows import RankingTable
 
 QUANTITY = "time_per_epoch"  # runs of scripts use their time per step instead
 WITHIN = 0.1  # the band around the diagonal spans this fraction to each side
 
 
-def predicted_and_measured(table: Table) -> go.Figure | None:
+def predicted_and_measured(table: RankingTable) -> go.Figure | None:
     """Plot the simulated time per epoch against the real one. They are equal on the diagonal."""
     shown = []
     times_s = {}
@@ -51,8 +51,8 @@ def predicted_and_measured(table: Table) -> go.Figure | None:
         points = Line(real, simulated, name_of_pair, first.tint, "", "filled", labels=labels, symbol=first.symbol)
         drawn.append(replace(points, are_labels_optional=all(map(_is_undisturbed, group))))
     period = "a step" if table.period == "step" else "an epoch"
-    x = Axis(f"real time of {period} ({unit_name})", log=True)
-    y = Axis(f"simulated (virtual {unit_name})", log=True)
+    x = PlotAxis(f"real time of {period} ({unit_name})", log=True)
+    y = PlotAxis(f"simulated (virtual {unit_name})", log=True)
     title = f"A model of {ANOTHER} against real time" if are_all_other_machines else "Simulated against real time"
     remarks = [captions.WORKERS] if do_workers_vary else []
     if not all(map(_is_undisturbed, shown)):
@@ -62,7 +62,7 @@ def predicted_and_measured(table: Table) -> go.Figure | None:
     return _select_cells(table, shown).noted(figure)
 
 
-def error_over_workers(table: Table) -> go.Figure | None:
+def error_over_workers(table: RankingTable) -> go.Figure | None:
     """Plot the signed error of the simulated time per epoch against the number of workers."""
     shown = []
     for look in twins(table):
@@ -81,7 +81,7 @@ def error_over_workers(table: Table) -> go.Figure | None:
     for line in drawn:
         errors.extend(line.y)
     room = max(10, 0.3 * (max(errors) - min(errors)))
-    y = Axis("error of the simulated time", limits=(min(errors) - room, max(errors) + room), suffix="%")
+    y = PlotAxis("error of the simulated time", limits=(min(errors) - room, max(errors) + room), suffix="%")
     period = "a step" if table.period == "step" else "an epoch"
     remarks = ["error bars: 95% intervals"] if any(line.has_error_bars for line in drawn) else []
     caption = f"Each point shows by how much the simulated time of {period} exceeds the real one."
@@ -125,7 +125,7 @@ def _is_undisturbed(look: Look) -> bool:
     return _choose_quantity(look) in look.row.errors  # a row has no error if all its real runs were disturbed
 
 
-def _select_cells(table: Table, shown: Sequence[Look]) -> Selection:
+def _select_cells(table: RankingTable, shown: Sequence[Look]) -> Selection:
     """Return the selection of both cells of each drawn pair, with the reason why each other cell is left out."""
     shown_ids: set[int] = set()
     for look in shown:

@@ -18,7 +18,7 @@ from harness.compare.plots.style import (
     INK,
     RED,
     TEMPLATE,
-    Axis,
+    PlotAxis,
     legend_height,
     text,
     titled,
@@ -34,7 +34,7 @@ LONGEST_LINE = 30  # a longer line would leave a panel no room for its bars, so 
 
 def bars(
     values: Mapping[str, Sequence[float]],
-    x: Axis,
+    x: PlotAxis,
     title: str = "",
     colours: Sequence[str] = COLOURS,
     labels: Mapping[str, str] | None = None,
@@ -90,7 +90,7 @@ class Bar(NamedTuple):
 
 def draw_paired_bars(
     drawn: Sequence[Bar],
-    x: Axis,
+    x: PlotAxis,
     title: str = "",
     baseline: float | None = None,
     is_beside_real: bool = False,
@@ -165,7 +165,7 @@ def _draw_bars_of_clock(
 
 def stacked(
     values: Mapping[str, Mapping[str, float]],
-    x: Axis,
+    x: PlotAxis,
     title: str = "",
     colours: Sequence[str] = COLOURS,
     labels: Mapping[str, str] | None = None,
@@ -193,7 +193,10 @@ def stacked(
 
 
 def lanes(
-    slices: Mapping[str, Sequence[tuple[str, float, float]]], x: Axis, title: str = "", colours: Sequence[str] = COLOURS
+    slices: Mapping[str, Sequence[tuple[str, float, float]]],
+    x: PlotAxis,
+    title: str = "",
+    colours: Sequence[str] = COLOURS,
 ) -> go.Figure:
     """Return a timeline: `slices[kind]` are the lane, begin and end of each activity of this kind."""
     row_by_lane: dict[str, int] = {}
@@ -246,7 +249,7 @@ def _build_figure(
     traces: Sequence[Any],
     ends: Mapping[str, float],
     labels: Mapping[str, str],
-    x: Axis,
+    x: PlotAxis,
     title: str,
     barmode: str = "stack",
 ) -> go.Figure:
@@ -275,7 +278,7 @@ def _build_figure(
     return go.Figure(traces, layout)
 
 
-def _place_labels(ends: Mapping[str, float], labels: Mapping[str, str], x: Axis) -> list[dict[str, Any]]:
+def _place_labels(ends: Mapping[str, float], labels: Mapping[str, str], x: PlotAxis) -> list[dict[str, Any]]:
     """Return the annotations that put each label behind the end of its bar."""
     # Plotly hides a label that exceeds the limit even by a rounding error.
     limit = math.inf if x.limits[1] is None else x.limits[1]

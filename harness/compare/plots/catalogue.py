@@ -22,8 +22,8 @@ from harness.compare.plots import (
 from harness.compare.plots.captions import add_doubts, get_caption
 from harness.compare.plots.panels import can_share_legend, has_panels, join_in_two_columns
 from harness.compare.plots.style import mark_timed
-from harness.compare.ranking.lines import TARGET, Line
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.lines import TARGET, RankedLine
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.ranking.sweeps import Sweep, find_sweeps
 from harness.compare.reading.settings import WORKERS
 from harness.compare.text.sentences import rough_sentence
@@ -44,7 +44,7 @@ class Plot(NamedTuple):
         over: the x axis of the curve of `key`, one of `curves.OVER`.
     """
 
-    draw: Callable[[Table], go.Figure | None]
+    draw: Callable[[RankingTable], go.Figure | None]
     reading: str = ""
     key: str = ""
     setting: str = ""
@@ -105,13 +105,13 @@ AGAINST_BASELINE = (winners.winners, scaling.time_speedup, tradeoffs.efficiency_
 OVERVIEW = 4  # the most panels of the figure for a paper
 
 
-def drawn(table: Table) -> Iterator[tuple[Plot, go.Figure]]:
+def drawn(table: RankingTable) -> Iterator[tuple[Plot, go.Figure]]:
     """Draw every plot for which a table has data, the panels first. Communication primitives have no plots."""
     if table.key:
         yield from draw_plots(table, list_plots(table))
 
 
-def list_plots(table: Table) -> list[Plot]:
+def list_plots(table: RankingTable) -> list[Plot]:
     """Return the plots that a table may have data for, the panels first."""
     sweeps = find_sweeps(table)  # each is a setting that can be an x axis, with its rows
     plots = [_plan_plot(sweeps[0], quantity)._replace(is_panel=True) for quantity in QUANTITIES]
@@ -133,7 +133,7 @@ def _plan_plot(sweep: Sweep, quantity: str) -> Plot:
     return Plot(draw, setting=_name_setting(sweep), quantity=quantity)
 
 
-def _plan_metric(table: Table, sweeps: Sequence[Sweep], key: str) -> list[Plot]:
+def _plan_metric(table: RankingTable, sweeps: Sequence[Sweep], key: str) -> list[Plot]:
     """Return the plots of a metric that the user has asked for: its curves, and its final value over each sweep."""
     plots = [Plot(partial(curves.metric_over_epochs, key=key), key=key, is_panel=True)]
     axes = ["time", "bytes"]
@@ -181,7 +181,7 @@ def overview(figures: Mapping[str, go.Figure]) -> go.Figure:
     return join_in_two_columns(*panels)
 
 
-def draw_plots(table: Table, plots: Sequence[Plot]) -> Iterator[tuple[Plot, go.Figure]]:
+def draw_plots(table: RankingTable, plots: Sequence[Plot]) -> Iterator[tuple[Plot, go.Figure]]:
     """Yield each plot for which a table has data, with its figure. The plot's `reading` is then its caption."""
     too_short_caveat = _describe_races(table)
     for plot in plots:
@@ -201,14 +201,14 @@ def draw_plots(table: Table, plots: Sequence[Plot]) -> Iterator[tuple[Plot, go.F
         yield plot._replace(reading=get_caption(figure)), figure
 
 
-def _describe_races(table: Table) -> str:
+def _describe_races(table: RankingTable) -> str:
     """Return a caveat if some runs were too short to have lost; else ""."""
     if table.key == TARGET and any(list_races(table, kind) for kind in KINDS):
         return "Some runs stopped before the leader reached the target, so they have not lost."
     return ""
 
 
-def _describe_doubts(table: Table, is_speedup: bool) -> list[str]:
+def _describe_doubts(table: RankingTable, is_speedup: bool) -> list[str]:
     """Return a figure's caveats about times to the target, since it may be printed without its table."""
     caveats = []
     rough, _, _advice = rough_sentence(table).partition(":")  # about times that lie between distant evaluations
@@ -224,7 +224,7 @@ def _describe_doubts(table: Table, is_speedup: bool) -> list[str]:
     return caveats
 
 
-def _rests_on_earlier_rule(line: Line) -> bool:
+def _rests_on_earlier_rule(line: RankedLine) -> bool:
     """Return whether an earlier release has recorded the time to the target of a cell, or of its baseline."""
     if line.key != TARGET:
         return False

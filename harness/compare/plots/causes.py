@@ -13,8 +13,8 @@ from harness.compare.plots.bars import bars, stacked
 from harness.compare.plots.lines import Line, Numbers, lines
 from harness.compare.plots.looks import COMMUNICATING, COMPUTING, LOADING, OTHER, WAITING, Look, clock
 from harness.compare.plots.selection import Selection
-from harness.compare.plots.style import BYTES, Axis, seconds, unit
-from harness.compare.ranking.rows import Table
+from harness.compare.plots.style import BYTES, PlotAxis, seconds, unit
+from harness.compare.ranking.rows import RankingTable
 
 MOST = 16  # the most bars of a figure; more are unreadable
 POINTS = 250  # the most points of a distribution's curve
@@ -25,7 +25,7 @@ DOING = dict(zip(SHARES, _ACTIVITY_NAMES, strict=True))  # the legend's name for
 COLOURS = COMPUTING, COMMUNICATING, WAITING, OTHER, LOADING
 
 
-def time_shares(table: Table) -> go.Figure | None:
+def time_shares(table: RankingTable) -> go.Figure | None:
     """Plot the percentage of an epoch that workers spend on each activity."""
     selection = Selection(table).keep(lambda look: look.line.shares, "no times were recorded").limit(MOST, "bars")
     if not selection.kept:
@@ -36,14 +36,14 @@ def time_shares(table: Table) -> go.Figure | None:
         percentages[look.name] = {DOING[activity]: 100 * share for activity, share in look.line.shares.items()}
         labels[look.name] = _format_epoch_time(look, table.period)
     period = "a step" if table.period == "step" else "an epoch"
-    x = Axis(f"% of the time of {period}", limits=(0, 100))
+    x = PlotAxis(f"% of the time of {period}", limits=(0, 100))
     meaning = f"how the workers spend {period}{' and how long it takes' if any(labels.values()) else ''}"
     caption = captions.write_caption("bar", meaning, [look.cell for look in selection.kept])
     figure = stacked(percentages, x, "Where the time goes", COLOURS, labels)
     return selection.noted(captions.add_caption(figure, caption))
 
 
-def bytes_per_update(table: Table) -> go.Figure | None:
+def bytes_per_update(table: RankingTable) -> go.Figure | None:
     """Plot the bytes that all workers send per update of the model."""
     key = "comm/bytes_per_update"
     selection = Selection(table).keep(lambda look: look.cell.values(key), "nothing was sent").limit(MOST, "bars")
@@ -57,14 +57,14 @@ def bytes_per_update(table: Table) -> go.Figure | None:
     scaled = {}
     for name, sent_bytes in bytes_by_name.items():
         scaled[name] = [value / size for value in sent_bytes]
-    x = Axis(f"{unit_name} that all workers send")
+    x = PlotAxis(f"{unit_name} that all workers send")
     colours = [look.shade for look in selection.kept]
     dots = ", and each dot those of one run" if any(len(values) > 1 for values in scaled.values()) else ""
     caption = f"Each bar shows the mean bytes that all workers send for an update{dots}."
     return selection.noted(captions.add_caption(bars(scaled, x, "Bytes of an update", colours), caption))
 
 
-def staleness(table: Table) -> go.Figure | None:
+def staleness(table: RankingTable) -> go.Figure | None:
     """Plot staleness: the number of updates between reading the weights and applying their gradient."""
     selection = _select_stale_cells(table)
     if not selection.kept:
@@ -73,14 +73,14 @@ def staleness(table: Table) -> go.Figure | None:
     for look in selection.kept:
         ages, fractions = _read_staleness(look.cell)
         drawn.append(_draw_distribution(look, ages, fractions, steps="middle"))
-    x = Axis("updates in between")
-    y = Axis("fraction of all updates")
+    x = PlotAxis("updates in between")
+    y = PlotAxis("fraction of all updates")
     figure = lines(drawn, x, y, "Staleness of gradients")
     caption = "Each curve shows how many updates lie between reading the weights and applying their gradient."
     return selection.noted(captions.add_caption(figure, caption))
 
 
-def cumulative_staleness(table: Table) -> go.Figure | None:
+def cumulative_staleness(table: RankingTable) -> go.Figure | None:
     """Plot the cumulative distribution of the updates' staleness."""
     selection = _select_stale_cells(table)
     if not selection.kept:
@@ -89,14 +89,14 @@ def cumulative_staleness(table: Table) -> go.Figure | None:
     for look in selection.kept:
         ages, fractions = _read_staleness(look.cell)
         drawn.append(_draw_distribution(look, ages, np.cumsum(fractions), steps="after"))
-    x = Axis("updates in between, at most")
-    y = Axis("fraction of all updates", limits=(0, 1))
+    x = PlotAxis("updates in between, at most")
+    y = PlotAxis("fraction of all updates", limits=(0, 1))
     figure = lines(drawn, x, y, "Staleness of gradients, cumulative")
     caption = "Each curve shows the fraction of updates with at most a given staleness, over all its runs."
     return selection.noted(captions.add_caption(figure, caption))
 
 
-def update_times(table: Table) -> go.Figure | None:
+def update_times(table: RankingTable) -> go.Figure | None:
     """Plot the cumulative distribution of the time per update, from means between two evaluation points."""
     selection = Selection(table)
     times_by_look = {}
@@ -116,8 +116,8 @@ def update_times(table: Table) -> go.Figure | None:
         times_s = times_by_look[id(look)]
         fractions = np.linspace(0, 1, min(POINTS, len(times_s)))
         drawn.append(_draw_distribution(look, np.quantile(times_s, fractions) / size, fractions, steps="after"))
-    x = Axis(f"time of an update ({clock(selection.kept, name)})", log=True)
-    y = Axis("fraction of all updates", limits=(0, 1))
+    x = PlotAxis(f"time of an update ({clock(selection.kept, name)})", log=True)
+    y = PlotAxis("fraction of all updates", limits=(0, 1))
     caption = "Each curve shows the distribution of an update's mean time between two evaluations, over all its runs."
     return selection.noted(captions.add_caption(lines(drawn, x, y, "How much updates vary"), caption))
 
@@ -142,7 +142,7 @@ def _read_update_times(cell: Cell) -> list[float]:
     return times_s
 
 
-def _select_stale_cells(table: Table) -> Selection:
+def _select_stale_cells(table: RankingTable) -> Selection:
     selection = Selection(table).keep(lambda look: any(look.cell.values(STALENESS)), "no staleness was recorded")
     return selection.keep(lambda look: look.cell.num_workers > 1, "one worker has no staleness").limit(SHOWN, "lines")
 

@@ -26,8 +26,8 @@ from harness.compare.plots.looks import (
 )
 from harness.compare.plots.panels import join_facets
 from harness.compare.plots.selection import Selection
-from harness.compare.plots.style import BYTES, GREY, INK, Axis, pale, unit
-from harness.compare.ranking.rows import Table
+from harness.compare.plots.style import BYTES, GREY, INK, PlotAxis, pale, unit
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.reading.runs import with_readable_rows
 from harness.compare.verdict.contests import KINDS, list_map_contests
 from harness.target import LOSS, Target
@@ -61,43 +61,43 @@ class _Axes:
 
     key: str
     over: str
-    x: Axis
+    x: PlotAxis
     size: float
     title: str
     target: Target | None
 
 
-def loss_over_epochs(table: Table) -> go.Figure | None:
+def loss_over_epochs(table: RankingTable) -> go.Figure | None:
     """Plot the target's metric of each cell against epochs."""
     return draw_curves(table, "epochs")
 
 
-def loss_over_updates(table: Table) -> go.Figure | None:
+def loss_over_updates(table: RankingTable) -> go.Figure | None:
     """Plot the target's metric of each cell against the number of updates, which are rounds in federated training."""
     return draw_curves(table, "rounds" if has_rounds(table) else "updates")
 
 
-def loss_over_time(table: Table) -> go.Figure | None:
+def loss_over_time(table: RankingTable) -> go.Figure | None:
     """Plot the target's metric of each cell against run time, on the cell's own clock."""
     return draw_curves(table, "time")
 
 
-def loss_over_bytes(table: Table) -> go.Figure | None:
+def loss_over_bytes(table: RankingTable) -> go.Figure | None:
     """Plot the target's metric of each cell against the bytes that all workers have sent."""
     return draw_curves(table, "bytes")
 
 
-def metric_over_epochs(table: Table, key: str) -> go.Figure | None:
+def metric_over_epochs(table: RankingTable, key: str) -> go.Figure | None:
     """Plot any column of `history.jsonl` against epochs, or a script's against steps; None if no cell has it."""
     return draw_curves(table, "updates" if table.period == "step" else "epochs", key)
 
 
-def has_rounds(table: Table) -> bool:
+def has_rounds(table: RankingTable) -> bool:
     """Return whether all cells train clients, so that each update of the model is a round."""
     return all("num_clients" in line.cell.first_run.config.get("algorithm", {}) for line in table.lines)
 
 
-def draw_curves(table: Table, over: str, key: str = "") -> go.Figure | None:
+def draw_curves(table: RankingTable, over: str, key: str = "") -> go.Figure | None:
     """Plot a metric, by default the target's, against one of `OVER`; None if no cell has both."""
     selection = Selection(table)
     axes = _plan_axes(table, selection.kept, over, key)
@@ -145,31 +145,31 @@ def draw_curves(table: Table, over: str, key: str = "") -> go.Figure | None:
     return selection.noted(captions.add_caption(figure, captions.write_caption("curve", meaning, cells)))
 
 
-def _plan_axes(table: Table, all_looks: Sequence[Look], over: str, key: str) -> _Axes:
+def _plan_axes(table: RankingTable, all_looks: Sequence[Look], over: str, key: str) -> _Axes:
     """Return the axes of a figure of the metric `key`, by default the target's, against one of `OVER`."""
     target = table.target
     name = key or ("Loss" if target.metric == LOSS else target.metric)
     key = key or target.metric
     words = over
-    x = Axis(over)
+    x = PlotAxis(over)
     size = 1.0
     if over == "time":
         unit_name, size = unit([run.rows[-1][OVER[over]] for run in table.runs if run.rows])
         words = "run time"
-        x = Axis(f"run time ({clock(all_looks, unit_name)})")
+        x = PlotAxis(f"run time ({clock(all_looks, unit_name)})")
     elif over == "bytes":
         unit_name, size = unit([run.summary.get(SENT, 0) for run in table.runs], BYTES)
-        x = Axis(f"sent by all workers ({unit_name})")
+        x = PlotAxis(f"sent by all workers ({unit_name})")
     elif over == "updates" and table.period == "step":
         words = "steps"
-        x = Axis(words)
+        x = PlotAxis(words)
     elif over == "updates":
-        x = Axis("updates of the model")
+        x = PlotAxis("updates of the model")
     has_level = key == target.metric and target.level is not None
     return _Axes(key, OVER[over], x, size, f"{name} over {words}", target if has_level else None)
 
 
-def split_into_panels(table: Table, selection: Selection) -> dict[str, list[Look]]:
+def split_into_panels(table: RankingTable, selection: Selection) -> dict[str, list[Look]]:
     """Return the cells of each panel by its title. A single panel has the title ""."""
     if not any(list_map_contests(table, kind) for kind in KINDS):
         return {"": selection.kept}
@@ -183,14 +183,14 @@ def split_into_panels(table: Table, selection: Selection) -> dict[str, list[Look
     return panels
 
 
-def list_methods(table: Table, shown: Sequence[Look]) -> list[str]:
+def list_methods(table: RankingTable, shown: Sequence[Look]) -> list[str]:
     """Return the names of the methods of some cells, in the order in which they get their shapes."""
     cells = sorted((look.cell for look in shown), key=lambda cell: order_by_settings(cell, table.design))
     return list(dict.fromkeys(map(table.design.name_method, cells)))
 
 
 def group_looks(
-    table: Table, panel: Sequence[Look], methods: Sequence[str], is_facet: bool
+    table: RankingTable, panel: Sequence[Look], methods: Sequence[str], is_facet: bool
 ) -> tuple[list[tuple[Look, str]], list[Line]]:
     """Return each look of a panel with its legend group, and the `keys`: lines that appear only in the legend."""
     shown = sorted(panel, key=lambda look: (look.cell.kind, look.line.rank))
@@ -201,7 +201,7 @@ def group_looks(
 
 
 def _group_by_method(
-    table: Table, shown: Sequence[Look], methods: Sequence[str]
+    table: RankingTable, shown: Sequence[Look], methods: Sequence[str]
 ) -> tuple[list[tuple[Look, str]], list[Line]]:
     """Return each look with its method's name, and the legend's entries. A method looks alike in all panels."""
     groups = []
@@ -228,7 +228,7 @@ def _draw_curve(look: Look, mean: Curve | None, group: str, axes: _Axes, has_ban
     return [replace(line, y=smoothed), Line(line.x, line.y, colour=pale(look.shade, PALE), width=0.7, group=group)]
 
 
-def _average_baselines(table: Table, axes: _Axes) -> dict[tuple[str, str], Curve]:
+def _average_baselines(table: RankingTable, axes: _Axes) -> dict[tuple[str, str], Curve]:
     """Return the curve of each sequential baseline by its clock and name, unless its history is gone or damaged."""
     means = {}
     baselines = table.baselines if axes.over != SENT else ()  # a sequential run sends nothing
@@ -241,7 +241,9 @@ def _average_baselines(table: Table, axes: _Axes) -> dict[tuple[str, str], Curve
     return means
 
 
-def _draw_baselines(table: Table, means: dict[tuple[str, str], Curve], axes: _Axes, common_name: str) -> list[Line]:
+def _draw_baselines(
+    table: RankingTable, means: dict[tuple[str, str], Curve], axes: _Axes, common_name: str
+) -> list[Line]:
     drawn = []
     has_real = any(row.real for row in table.rows)
     for (kind, machine), mean in means.items():
@@ -256,8 +258,8 @@ def _draw_panel(
     drawn: Sequence[Line],
     keys: Sequence[Line],
     target: Target | None,
-    x: Axis,
-    y: Axis,
+    x: PlotAxis,
+    y: PlotAxis,
     title: str,
     remarks: Sequence[str],
 ) -> Plan:
@@ -277,7 +279,7 @@ def _draw_panel(
     return plan_lines([*ordered, *guides], x, y, title, keys=keys, remarks=remarks)
 
 
-def _has_more_room_at_start(x: Axis, ends: Sequence[float], arrivals: Sequence[float]) -> bool:
+def _has_more_room_at_start(x: PlotAxis, ends: Sequence[float], arrivals: Sequence[float]) -> bool:
     """Return whether the curves cross the target's line further from its start than from its end."""
     return x.place(min(arrivals)) - x.place(ends[0]) > x.place(ends[1]) - x.place(max(arrivals))
 
@@ -289,7 +291,7 @@ def _needs_log_axis(axes: _Axes, drawn: Sequence[Line]) -> bool:
     return is_wide and axes.over in (OVER["time"], SENT)
 
 
-def _make_log_axis(x: Axis, drawn: Sequence[Line]) -> Axis:
+def _make_log_axis(x: PlotAxis, drawn: Sequence[Line]) -> PlotAxis:
     """Return the x axis of a panel as a logarithmic one."""
     x_values = [value for value in _list_x_values(drawn) if value > 0]
     powers = range(math.ceil(math.log10(min(x_values))), math.floor(math.log10(max(x_values))) + 1)
@@ -311,12 +313,12 @@ def _find_arrival(line: Line, target: Target | None) -> float | None:
     return None
 
 
-def _make_y_axis(axes: _Axes, drawn: Sequence[Line], shown: Sequence[Look]) -> Axis:
+def _make_y_axis(axes: _Axes, drawn: Sequence[Line], shown: Sequence[Look]) -> PlotAxis:
     """Return a y axis that holds the target and all curves, except where a loss blew up."""
     falls = axes.key == LOSS or (axes.target is not None and not axes.target.rises)
     levels = [axes.target.level] if axes.target and axes.target.level is not None else []
     is_positive = all(min(line.y) > 0 for line in drawn) and all(value > 0 for value in levels)
-    axis = Axis("training loss" if axes.key == LOSS else axes.key, log=falls and is_positive)
+    axis = PlotAxis("training loss" if axes.key == LOSS else axes.key, log=falls and is_positive)
     blown_up = {look.name for look in shown if look.cell.has_blown_up}
     fitted = [Line(levels, levels)]  # these lines are not drawn, and only set the limits of the axis
     for line in drawn:

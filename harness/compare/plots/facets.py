@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from harness.compare.grouping.design import Design
 from harness.compare.plots.lines import Line
-from harness.compare.plots.style import Axis
+from harness.compare.plots.style import PlotAxis
 from harness.compare.ranking.rows import Row
 
 MOST = 24  # the most panels of a figure
@@ -36,7 +36,7 @@ def split_rows(rows: Sequence[Row], design: Design, factors: Sequence[str]) -> l
     return facets
 
 
-def share_axis(axis: Axis, drawn: Sequence[Line]) -> Axis:
+def share_axis(axis: PlotAxis, drawn: Sequence[Line]) -> PlotAxis:
     """Return a y axis whose limits hold the lines of all panels, except ideal ones. A limit that it has stays."""
     places = []
     for line in drawn:

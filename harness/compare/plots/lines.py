@@ -18,7 +18,7 @@ from harness.compare.plots.style import (
     HEIGHT,
     SLANTED,
     TEMPLATE,
-    Axis,
+    PlotAxis,
     faded,
     legend_height,
     text,
@@ -115,8 +115,8 @@ def plan_error_bars(values: Numbers, low: Numbers, high: Numbers, colour: str) -
 
 def lines(
     drawn: Sequence[Line],
-    x: Axis,
-    y: Axis,
+    x: PlotAxis,
+    y: PlotAxis,
     title: str = "",
     names: Literal["legend", "ends"] = "legend",
     keys: Sequence[Line] = (),
@@ -135,8 +135,8 @@ def lines(
 
 def plan_lines(
     drawn: Sequence[Line],
-    x: Axis,
-    y: Axis,
+    x: PlotAxis,
+    y: PlotAxis,
     title: str,
     names: str = "legend",
     keys: Sequence[Line] = (),
@@ -190,12 +190,12 @@ def plan_remark(remark: str) -> dict[str, Any]:
 def note(figure: go.Figure, x: float, y: float, words: str, colour: str = GREY, anchor: str = "left") -> None:
     """Write plain text beside a point of the figure's only panel, on linear and logarithmic axes."""
     axes = figure.layout.xaxis, figure.layout.yaxis
-    x, y = (Axis(log=axis.type == "log").place(value) for axis, value in zip(axes, (x, y), strict=True))
+    x, y = (PlotAxis(log=axis.type == "log").place(value) for axis, value in zip(axes, (x, y), strict=True))
     figure.add_annotation(x=x, y=y, text=text(words), font_color=colour, showarrow=False, xanchor=anchor, align=anchor)
 
 
 def agreement(
-    points: Sequence[Line], x: Axis, y: Axis, title: str = "", within: float = 0.1, remarks: Sequence[str] = ()
+    points: Sequence[Line], x: PlotAxis, y: PlotAxis, title: str = "", within: float = 0.1, remarks: Sequence[str] = ()
 ) -> go.Figure:
     """Return a scatter plot with the diagonal y = x, and a band of `within` around the diagonal."""
     values = [value for line in points for value in (*line.x, *line.y)]
@@ -321,7 +321,7 @@ def _round_values(values: Numbers) -> list[float]:
     return [float(f"{value:.5g}") for value in values]
 
 
-def _label_line_ends(named_lines: Sequence[Line], x: Axis, y: Axis) -> list[dict[str, Any]]:
+def _label_line_ends(named_lines: Sequence[Line], x: PlotAxis, y: PlotAxis) -> list[dict[str, Any]]:
     """Return each line's name as an annotation beside its last point, moved up or down if two would overlap."""
     places = [y.place(value) for line in named_lines for value in line.y]
     low, high = y.limits

@@ -15,9 +15,9 @@ from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.design import Design, count_workers, order_value
 from harness.compare.grouping.machines import ANOTHER
 from harness.compare.plots.lines import Line
-from harness.compare.plots.style import GREY, Axis
-from harness.compare.ranking import lines as results
-from harness.compare.ranking.rows import Row, Table
+from harness.compare.plots.style import GREY, PlotAxis
+from harness.compare.ranking.lines import RankedLine
+from harness.compare.ranking.rows import RankingTable, Row
 from harness.compare.reading.labels import drop_settings, shorten_labels
 from harness.compare.reading.options import spell_label
 from harness.compare.reading.settings import HOSTS
@@ -50,7 +50,7 @@ class Look:
     """
 
     row: Row
-    line: results.Line
+    line: RankedLine
     pair: str
     series: str
     name: str
@@ -89,7 +89,7 @@ class Look:
         return self.line is self.row.simulated and self.row.is_another_machine
 
 
-def looks(table: Table) -> list[Look]:
+def looks(table: RankingTable) -> list[Look]:
     """Return the `Look` of each cell in table order. A cell with several twins appears once."""
     by_cell: dict[int, Look] = {}
     for look in _list_looks(table):
@@ -97,13 +97,13 @@ def looks(table: Table) -> list[Look]:
     return list(by_cell.values())
 
 
-def twins(table: Table) -> list[Look]:
+def twins(table: RankingTable) -> list[Look]:
     """Return the `Look` of each simulated cell that has a real twin, once for each such twin."""
     return [look for look in _list_looks(table) if look.row.real and look.line is look.row.simulated]
 
 
 @lru_cache(2)  # every figure of a table, or of its family, asks for them
-def _list_looks(table: Table) -> list[Look]:
+def _list_looks(table: RankingTable) -> list[Look]:
     """Return a `Look` for each line of each row, so that a cell with several twins has several."""
     colour_by_row = colours(table)
     rows = sorted(table.rows, key=lambda row: order_by_settings(row.last_cell, table.design))
@@ -127,7 +127,7 @@ def order_by_settings(cell: Cell, design: Design) -> list[tuple]:
     return [order_value(value) for value in (cell.option, *design.get_values(cell, design.factors).values())]
 
 
-def _name_cells(table: Table) -> dict[int, tuple[str, str, str]]:
+def _name_cells(table: RankingTable) -> dict[int, tuple[str, str, str]]:
     """Return each look's `pair`, `series` and `name` by its cell's id, with only the parts that tell cells apart."""
     cells = [line.cell for line in table.lines]
     other_machines = {row.last_cell.hardware for row in table.rows if row.is_another_machine}
@@ -212,7 +212,7 @@ def _name_clock(look: Look) -> str:
     return look.cell.kind
 
 
-def colours(table: Table) -> dict[int, str]:
+def colours(table: RankingTable) -> dict[int, str]:
     """Return the colour of the method of each row of a table and of the other tables, by the row's id."""
     design = table.overall_design or table.design
     rows = table.all_rows if table.overall_design else table.rows
@@ -278,12 +278,12 @@ def counted(num_workers: int) -> str:
     return count_workers(num_workers)
 
 
-def workers_axis(found: Sequence[Look], beyond: bool = False) -> Axis:
+def workers_axis(found: Sequence[Look], beyond: bool = False) -> PlotAxis:
     """Return an axis with the cells' numbers of workers; with `beyond`, it extends to twice as many."""
     counts = sorted({look.cell.num_workers for look in found})
     if beyond:
         counts.append(2 * counts[-1])
-    return Axis("workers", log=True, ticks=counts)
+    return PlotAxis("workers", log=True, ticks=counts)
 
 
 def clock(found: Sequence[Look], unit: str) -> str:

@@ -10,7 +10,7 @@ from itertools import pairwise
 
 import numpy as np
 
-from harness.compare.plots.style import Axis
+from harness.compare.plots.style import PlotAxis
 
 PLOT = 300, 220  # the width and the height in pixels of a small plot
 BEYOND = 14  # a label may stand this many pixels above the plot, or to the right of it
@@ -39,7 +39,7 @@ class Canvas:
         x_values, y_values: all values that the axes show.
     """
 
-    def __init__(self, x: Axis, y: Axis, x_values: Sequence[float], y_values: Sequence[float]) -> None:
+    def __init__(self, x: PlotAxis, y: PlotAxis, x_values: Sequence[float], y_values: Sequence[float]) -> None:
         self._axes = x, y
         self._ranges = _estimate_range(x, x_values), _estimate_range(y, y_values)
         self._is_taken = np.zeros((PLOT[0] + BEYOND, PLOT[1] + BEYOND), bool)
@@ -96,8 +96,8 @@ class Canvas:
         return self._is_taken[left:right, bottom:top]
 
 
-def _estimate_range(axis: Axis, values: Sequence[float]) -> tuple[float, float]:
-    """Return the positions of the two ends of an axis, as `Axis.place` gives them."""
+def _estimate_range(axis: PlotAxis, values: Sequence[float]) -> tuple[float, float]:
+    """Return the positions of the two ends of an axis, as `PlotAxis.place` gives them."""
     places = [axis.place(value) for value in filter(math.isfinite, values) if axis.can_show(value)]
     given_low, given_high = axis.limits
     low = min(places, default=0) if given_low is None else axis.place(given_low)

@@ -18,8 +18,8 @@ from harness.compare.plots.lines import Line, plan_lines
 from harness.compare.plots.looks import Look, foremost
 from harness.compare.plots.panels import join_facets
 from harness.compare.plots.selection import Selection
-from harness.compare.plots.style import GREY, INK, Axis
-from harness.compare.ranking.rows import Table
+from harness.compare.plots.style import GREY, INK, PlotAxis
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.reading.run import ComparedRun
 from harness.errors import UserError
 from harness.records.speedup import Speedup
@@ -44,17 +44,17 @@ class _Ratios(NamedTuple):
     by_key: Mapping[str, np.ndarray]
 
 
-def speedup_over_loss(table: Table) -> go.Figure | None:
+def speedup_over_loss(table: RankingTable) -> go.Figure | None:
     """Plot the speedup of each cell to every value of the target's metric that it and its baseline have reached."""
     return _draw_ratio(table, SPEEDUP)
 
 
-def statistical_efficiency_over_loss(table: Table) -> go.Figure | None:
+def statistical_efficiency_over_loss(table: RankingTable) -> go.Figure | None:
     """Plot the statistical efficiency of each cell at every value that it and its baseline have reached."""
     return _draw_ratio(table, EFFICIENCY)
 
 
-def _draw_ratio(table: Table, key: str) -> go.Figure | None:
+def _draw_ratio(table: RankingTable, key: str) -> go.Figure | None:
     """Plot `SPEEDUP` or `EFFICIENCY` against the value reached; None if no cell has such a curve."""
     selection, panels, ratios = _choose_curves(table)
     if not selection.kept:
@@ -75,11 +75,11 @@ def _draw_ratio(table: Table, key: str) -> go.Figure | None:
     if target.level is not None:
         values.append(target.level)
     metric = "training loss" if target.metric == LOSS else target.metric
-    x = Axis(f"{metric} reached", log=not target.rises and min(values) > 0, reverse=not target.rises)
+    x = PlotAxis(f"{metric} reached", log=not target.rises and min(values) > 0, reverse=not target.rises)
     x = facets.share_axis(x, [Line(values, values)])  # it reads only y values, so the x values are passed as both
     cells = [look.cell for look in selection.kept]
     at_one = Line(_list_axis_ends(x), [1, 1], captions.name_baseline(cells), INK, width=1, group="baseline")
-    y = facets.share_axis(Axis(NAMES[key], log=True, suffix="x" if key == SPEEDUP else ""), [*all_lines, at_one])
+    y = facets.share_axis(PlotAxis(NAMES[key], log=True, suffix="x" if key == SPEEDUP else ""), [*all_lines, at_one])
     guides = [at_one]
     if target.level is not None:
         guides.append(Line([target.level] * 2, _list_axis_ends(y), "target", GREY, "dot", width=1.5, group="target"))
@@ -94,12 +94,12 @@ def _draw_ratio(table: Table, key: str) -> go.Figure | None:
     return selection.noted(captions.add_caption(figure, caption))
 
 
-def _list_axis_ends(axis: Axis) -> list[float]:
+def _list_axis_ends(axis: PlotAxis) -> list[float]:
     return [limit for limit in axis.limits if limit is not None]
 
 
 @lru_cache(1)  # both figures of a table ask for them
-def _choose_curves(table: Table) -> tuple[Selection, dict[str, list[Look]], dict[int, _Ratios]]:
+def _choose_curves(table: RankingTable) -> tuple[Selection, dict[str, list[Look]], dict[int, _Ratios]]:
     """Return the cells that are shown, those of each panel by its title, and their curves by the `id` of the cell."""
     selection = Selection(table)
     panels = split_into_panels(table, selection)

@@ -10,10 +10,10 @@ from harness.compare.plots import captions, facets
 from harness.compare.plots.lines import Line, Stroke, draw_ideal, lines
 from harness.compare.plots.looks import Look, series, workers_axis
 from harness.compare.plots.selection import Selection
-from harness.compare.plots.style import INK, Axis
+from harness.compare.plots.style import INK, PlotAxis
 from harness.compare.ranking.laws import Law, amdahl, universal
 from harness.compare.ranking.lines import SPEEDUPS
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.rows import RankingTable
 
 MOST = 12  # the most series of one clock in a figure; `varied.py` shows more by using several panels
 FITS = 1.5  # a law is drawn only if it is within this factor of all speedups; Amdahl's law cannot fit falling ones
@@ -23,17 +23,17 @@ LAWS: tuple[tuple[Callable[..., Law | None], str, Stroke], ...] = (
 )
 
 
-def throughput_speedup(table: Table) -> go.Figure | None:
+def throughput_speedup(table: RankingTable) -> go.Figure | None:
     """Plot the throughput speedup over the sequential baseline against the number of workers."""
     return _plot_speedups(table, "throughput", "Speedup in throughput", captions.THROUGHPUT)
 
 
-def time_speedup(table: Table) -> go.Figure | None:
+def time_speedup(table: RankingTable) -> go.Figure | None:
     """Plot the speedup in time to the target against the number of workers."""
     return _plot_speedups(table, "time_to_target", "Speedup to the target", captions.SPEEDUP.format(goal="the target"))
 
 
-def parallel_efficiency(table: Table) -> go.Figure | None:
+def parallel_efficiency(table: RankingTable) -> go.Figure | None:
     """Plot the throughput speedup per worker against the number of workers."""
     selection = Selection(table).with_speedup("throughput")
     groups = _group_series(selection)
@@ -42,7 +42,7 @@ def parallel_efficiency(table: Table) -> go.Figure | None:
     drawn = [_draw_series(group, "throughput", per_worker=True) for group in groups]
     x = workers_axis(selection.kept)
     ends = [min(x.ticks), max(x.ticks)]
-    y = facets.share_axis(Axis("parallel efficiency", limits=(0, None)), drawn)
+    y = facets.share_axis(PlotAxis("parallel efficiency", limits=(0, None)), drawn)
     ideal = draw_ideal(ends, [1, 1])
     cells = [look.cell for look in selection.kept]
     figure = lines([ideal, *drawn], x, y, "Efficiency of each worker", remarks=captions.explain_spread(drawn, cells))
@@ -50,7 +50,7 @@ def parallel_efficiency(table: Table) -> go.Figure | None:
     return selection.noted(captions.add_caption(figure, caption))
 
 
-def _plot_speedups(table: Table, name: str, title: str, meaning: str) -> go.Figure | None:
+def _plot_speedups(table: RankingTable, name: str, title: str, meaning: str) -> go.Figure | None:
     """Plot the speedup `name` of `SPEEDUPS`, which `meaning` defines for the caption; None if workers do not vary."""
     selection = Selection(table).with_speedup(name)
     groups = _group_series(selection)
@@ -71,7 +71,7 @@ def _plot_speedups(table: Table, name: str, title: str, meaning: str) -> go.Figu
     drawn = [draw_ideal(ends, ideal), Line(ends, [1, 1], captions.name_baseline(cells), INK, width=1)]
     drawn += [_draw_series(group, name) for group in groups]
     axis_title = "speedup" if selection.kept[0].is_beside_real else "speedup (simulated)"
-    y = facets.share_axis(Axis(axis_title, log=True, suffix="x"), [*drawn, *fits])
+    y = facets.share_axis(PlotAxis(axis_title, log=True, suffix="x"), [*drawn, *fits])
     figure = lines([*drawn, *legend_keys.values(), *fits], x, y, title, remarks=captions.explain_spread(drawn, cells))
     return selection.noted(captions.add_caption(figure, captions.write_caption("point", meaning, cells)))
 

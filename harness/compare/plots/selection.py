@@ -6,7 +6,7 @@ from typing import Self
 import plotly.graph_objects as go
 
 from harness.compare.plots.looks import Look, foremost, looks, with_speedup
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.rows import RankingTable
 
 MISSED = "the target was missed in at least one run"
 
@@ -18,7 +18,7 @@ class Selection:
         kept: the looks of the shown cells, in table order.
     """
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: RankingTable) -> None:
         self.kept = looks(table)
         self._left_out: dict[str, list[str]] = {}
 

@@ -106,7 +106,7 @@ def pale(colour: str, white: float) -> str:
 
 
 @dataclass(frozen=True)
-class Axis:
+class PlotAxis:
     """The title, scale, ticks and limits of an axis.
 
     Args:

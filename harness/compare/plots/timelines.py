@@ -13,8 +13,8 @@ from harness.compare.plots.bars import lanes
 from harness.compare.plots.captions import add_caption
 from harness.compare.plots.looks import WAITING, Look, clock, counted
 from harness.compare.plots.selection import Selection
-from harness.compare.plots.style import Axis, unit
-from harness.compare.ranking.rows import Table
+from harness.compare.plots.style import PlotAxis, unit
+from harness.compare.ranking.rows import RankingTable
 
 FILE = "timeline.pt.trace.json.gz"
 # The legend's word for each category of trace events. They are drawn in this order, so computing covers communication.
@@ -33,7 +33,7 @@ class Slice(NamedTuple):
     end_s: float
 
 
-def first_steps(table: Table) -> go.Figure | None:
+def first_steps(table: RankingTable) -> go.Figure | None:
     """Plot the first steps of the fastest run that has a timeline, above the first steps of its real twin."""
     selection = Selection(table)
     timelines = _find_fastest_timelines(selection.kept)
@@ -48,7 +48,7 @@ def first_steps(table: Table) -> go.Figure | None:
             if activity.begin_s < end_s:
                 lane = f"worker {activity.rank}, {look.cell.kind}"
                 drawn[activity.doing].append((lane, activity.begin_s / unit_s, min(activity.end_s, end_s) / unit_s))
-    x = Axis(f"run time ({clock(shown, time_unit)})")
+    x = PlotAxis(f"run time ({clock(shown, time_unit)})")
     shown_ids = {id(look) for look in shown}
     selection.keep(lambda look: id(look) in shown_ids, "only the fastest with a timeline is drawn")
     first = shown[0]

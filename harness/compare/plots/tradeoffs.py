@@ -13,15 +13,15 @@ from harness.compare.plots import captions
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.looks import Look, clock, series
 from harness.compare.plots.selection import MISSED, Selection
-from harness.compare.plots.style import BYTES, GREY, Axis, unit
+from harness.compare.plots.style import BYTES, GREY, PlotAxis, unit
 from harness.compare.ranking.lines import TARGET
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.rows import RankingTable
 
 MOST = 24  # the most points of a figure
 ROOM = 1.3  # the margin around the outermost points, as a factor
 
 
-def efficiency_plane(table: Table) -> go.Figure | None:
+def efficiency_plane(table: RankingTable) -> go.Figure | None:
     """Plot each cell by its two efficiencies. Points on one grey line reach the target equally fast."""
     selection = Selection(table).with_speedup("time_to_target").limit(MOST, "points")
     shown = selection.kept
@@ -32,8 +32,8 @@ def efficiency_plane(table: Table) -> go.Figure | None:
     x_limits = min(throughputs) / ROOM, max(throughputs) * ROOM
     y_limits = min(efficiencies) / ROOM, max(efficiencies) * ROOM
     mark = "" if shown[0].is_beside_real else " (simulated)"
-    x = Axis(f"speedup in throughput{mark}", log=True, limits=x_limits, suffix="x")
-    y = Axis("statistical efficiency", log=True, limits=y_limits)
+    x = PlotAxis(f"speedup in throughput{mark}", log=True, limits=x_limits, suffix="x")
+    y = PlotAxis("statistical efficiency", log=True, limits=y_limits)
     paths = _draw_paths(shown, list(zip(throughputs, efficiencies, strict=True)))
     drawn = [*_draw_equal_speedups(x_limits, y_limits), *paths]
     key = Line((), (), "equal speedup", GREY, "dot", width=1)
@@ -43,7 +43,7 @@ def efficiency_plane(table: Table) -> go.Figure | None:
     return selection.noted(captions.add_caption(figure, captions.write_caption("point", meaning, cells)))
 
 
-def time_and_bytes(table: Table) -> go.Figure | None:
+def time_and_bytes(table: RankingTable) -> go.Figure | None:
     """Plot each cell by its time and its bytes sent to reach the target. Grey steps mark the Pareto frontier."""
     selection = Selection(table).keep(lambda look: look.line.reach.reached, MISSED)
     shown = selection.keep(lambda look: sent_bytes(look.cell), "nothing was sent").limit(MOST, "points").kept
@@ -60,12 +60,12 @@ def time_and_bytes(table: Table) -> go.Figure | None:
     frontiers = []
     for clock_places in places_by_clock.values():
         frontiers += _draw_frontier(clock_places)
-    x = Axis(f"time to the target ({clock(shown, time_unit)})", log=True)
+    x = PlotAxis(f"time to the target ({clock(shown, time_unit)})", log=True)
     y_title = f"{byte_unit} sent until then"
     if any(average_bytes_to_target(look.cell) is None for look in shown):
         y_title += " (estimated)"
     figure = lines(
-        [*paths, *frontiers], x, Axis(y_title, log=True), "Time against bytes", remarks=_explain_numbers(paths)
+        [*paths, *frontiers], x, PlotAxis(y_title, log=True), "Time against bytes", remarks=_explain_numbers(paths)
     )
     caption = captions.write_caption("point", "the time and the bytes until the target", [look.cell for look in shown])
     return selection.noted(captions.add_caption(figure, caption))

@@ -20,11 +20,10 @@ from harness.compare.plots.measures import Measure, Reading
 from harness.compare.plots.panels import join_facets
 from harness.compare.plots.scaling import FITS
 from harness.compare.plots.selection import note_left_out
-from harness.compare.plots.style import FONT_SIZE, INK, Axis
-from harness.compare.ranking import lines as results
+from harness.compare.plots.style import FONT_SIZE, INK, PlotAxis
 from harness.compare.ranking.laws import amdahl
-from harness.compare.ranking.lines import TARGET
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.lines import TARGET, RankedLine
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.ranking.sweeps import Series, Sweep, find_sweeps
 from harness.compare.reading.labels import drop_unit, format_value
 from harness.compare.reading.settings import WORKERS
@@ -39,16 +38,16 @@ AMDAHL = "Amdahl's law"
 FORMULA = "closed form"
 BELOW = 1.5  # a cell without a value is marked this factor beyond the worst value
 
-Choose = Callable[[Sequence[results.Line]], Measure | None]  # a function of `measures`
+Choose = Callable[[Sequence[RankedLine]], Measure | None]  # a function of `measures`
 Styles = dict[str, dict[str, Any]]  # the colour and the symbol by `Series.pair`, the name that twin series share
 
 
-def numbers(table: Table) -> list[str]:
+def numbers(table: RankingTable) -> list[str]:
     """Return the numeric settings that a sweep varies, or that are the only difference between some cells."""
     return [sweep.setting for sweep in find_sweeps(table) if sweep.is_varied]
 
 
-def draw_sweep(table: Table, sweep: Sweep, choose: Choose) -> go.Figure | None:
+def draw_sweep(table: RankingTable, sweep: Sweep, choose: Choose) -> go.Figure | None:
     """Plot a quantity over a sweep; None if no cell has the quantity. Every `Plot.draw` is passed the table."""
     measure = choose(sweep.lines)
     if measure is None or not any(map(measure.read, sweep.lines)):
@@ -78,7 +77,7 @@ def draw_sweep(table: Table, sweep: Sweep, choose: Choose) -> go.Figure | None:
     return note_left_out(figure, left_out)
 
 
-def _read_shown_cells(panels: dict[str, list[Series]], measure: Measure) -> list[tuple[results.Line, Reading]]:
+def _read_shown_cells(panels: dict[str, list[Series]], measure: Measure) -> list[tuple[RankedLine, Reading]]:
     """Return the cells of all panels that have a value, each with that value."""
     readings = []
     for series in chain.from_iterable(panels.values()):
@@ -89,7 +88,7 @@ def _read_shown_cells(panels: dict[str, list[Series]], measure: Measure) -> list
     return readings
 
 
-def _explain_marks(readings: Sequence[tuple[results.Line, Reading]], measure: Measure) -> list[str]:
+def _explain_marks(readings: Sequence[tuple[RankedLine, Reading]], measure: Measure) -> list[str]:
     """Return the remarks of a legend on what the marks of some values mean."""
     remarks = set()
     for line, reading in readings:
@@ -198,14 +197,14 @@ def _draw_lines(
     return plans
 
 
-def _make_axis(sweep: Sweep) -> Axis:
+def _make_axis(sweep: Sweep) -> PlotAxis:
     """Return the axis of the swept setting. Times, sizes and bandwidths have their units at the ticks."""
     values = sweep.values
     is_wide = values[0] > 0 and (values[-1] >= SPAN * values[0] or sweep.setting == WORKERS)
     if drop_unit(sweep.setting) == sweep.setting:
-        return Axis(sweep.word, log=is_wide, ticks=values if len(values) <= TICKS else ())
+        return PlotAxis(sweep.word, log=is_wide, ticks=values if len(values) <= TICKS else ())
     ticks = {value: format_value(sweep.setting, value) for value in values[:: 1 + len(values) // (TICKS + 1)]}
-    return Axis(sweep.word, log=is_wide, ticks=ticks, slanted=len(ticks) > 2)
+    return PlotAxis(sweep.word, log=is_wide, ticks=ticks, slanted=len(ticks) > 2)
 
 
 def _list_lines(
@@ -287,7 +286,7 @@ def _find_edge(measure: Measure, readings: Sequence[Reading]) -> float:
     return min(lowest, measure.baseline or lowest) / BELOW if measure.axis.log else 0.0
 
 
-def _describe_failure(line: results.Line) -> str:
+def _describe_failure(line: RankedLine) -> str:
     """Return why a cell has no value, if its training is the reason; else ""."""
     if line.cell.has_blown_up:
         return "blew up"

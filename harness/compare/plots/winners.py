@@ -10,7 +10,7 @@ from harness.compare.plots.captions import add_caption, name_baseline
 from harness.compare.plots.looks import colours
 from harness.compare.plots.style import CHARACTER, FAINT, FONT_SIZE, INK, TEMPLATE, WIDTH, pale, text, titled
 from harness.compare.ranking.lines import SPEEDUPS
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.text.winners import describe_outcome, map_winners
 from harness.compare.verdict.contests import Contest
 from harness.compare.verdict.judge import WON
@@ -23,7 +23,7 @@ GREY = "#b4b4b4"  # the tile of a condition under which the sequential baseline 
 WHITE = 0.55  # the fraction of white in a tile, on which black text must be legible
 
 
-def winners(table: Table) -> go.Figure | None:
+def winners(table: RankingTable) -> go.Figure | None:
     """Plot which method wins under each condition, with its lead; None unless methods compete under two conditions."""
     winner_map = map_winners(table)
     if winner_map is None or len(winner_map.rows) > MOST_ROWS:

@@ -33,7 +33,7 @@ COMMON_VALUE = "target/common_value"
 
 
 @dataclass(frozen=True)
-class Line:
+class RankedLine:
     """The results of a cell.
 
     Args:

@@ -23,7 +23,7 @@ from harness.compare.ranking.best_baseline import Baseline
 from harness.compare.ranking.chosen_target import choose_target
 from harness.compare.ranking.coverage import Nearest, nearest
 from harness.compare.ranking.errors import SPEEDUP_NAMES, Error, causes, error, errors, predicted, undisturbed
-from harness.compare.ranking.lines import EPOCH, RUN, SCRIPT_STEP, STEP, TARGET, Line
+from harness.compare.ranking.lines import EPOCH, RUN, SCRIPT_STEP, STEP, TARGET, RankedLine
 from harness.compare.reading.run import ComparedRun
 from harness.target import Target
 
@@ -43,18 +43,18 @@ class Row:
 
     name: str
     twins: Twins
-    real: Line | None
-    simulated: Line | None
+    real: RankedLine | None
+    simulated: RankedLine | None
     error: Error | None
     nearest: Nearest | None = None
 
     @property
-    def lines(self) -> list[Line]:
+    def lines(self) -> list[RankedLine]:
         """The lines that exist; the real one first."""
         return [line for line in (self.real, self.simulated) if line is not None]
 
     @property
-    def first_line(self) -> Line:
+    def first_line(self) -> RankedLine:
         """The real line, or the simulated one if the row has no real line."""
         return self.lines[0]
 
@@ -92,7 +92,7 @@ class Row:
 
 
 @dataclass(frozen=True, eq=False)
-class Table:
+class RankingTable:
     """The rows of one problem, the fastest first; rows with a real line come before the others.
 
     Args:
@@ -121,7 +121,7 @@ class Table:
         return Design([line.cell for line in self.lines])
 
     @cached_property
-    def family(self) -> Table | None:
+    def family(self) -> RankingTable | None:
         """The rows of all tables that differ from this one only in a setting of the problem or in the target's level.
 
         Only the first of these tables has a family, and stands for all in figures and conclusions over that setting.
@@ -156,7 +156,7 @@ class Table:
         return period(self.rows[0].first_cell)
 
     @cached_property
-    def lines(self) -> list[Line]:
+    def lines(self) -> list[RankedLine]:
         """One line for each cell, even if the cell has several twins."""
         return _list_lines(self.rows)
 
@@ -168,13 +168,15 @@ class Table:
                 return name
         return ""
 
-    def on(self, kind: str) -> list[Line]:
+    def on(self, kind: str) -> list[RankedLine]:
         """Return the lines of one clock, "real" or "simulated", the fastest first."""
         lines = [line for line in self.lines if line.cell.kind == kind]
         return sorted(lines, key=lambda line: line.rank)
 
 
-def tables(runs: Sequence[ComparedRun], metrics: Sequence[str] = (), *, chooses_targets: bool = True) -> list[Table]:
+def tables(
+    runs: Sequence[ComparedRun], metrics: Sequence[str] = (), *, chooses_targets: bool = True
+) -> list[RankingTable]:
     """Rank runs in one table per problem. The tables also show `metrics`, which are keys of `summary.json`.
 
     The speedups in a table are recomputed against its `baselines`, whatever the runs' files say.
@@ -200,12 +202,12 @@ def tables(runs: Sequence[ComparedRun], metrics: Sequence[str] = (), *, chooses_
     return ranked
 
 
-def rank_against(ranked: Sequence[Cell], baselines: Sequence[Baseline]) -> Table:
+def rank_against(ranked: Sequence[Cell], baselines: Sequence[Baseline]) -> RankingTable:
     """Rank one problem's cells by their time to the target. Their speedups must already be against `baselines`."""
-    return Table(ranked[0].problem, TARGET, _make_rows(ranked, TARGET, ""), baselines=baselines)
+    return RankingTable(ranked[0].problem, TARGET, _make_rows(ranked, TARGET, ""), baselines=baselines)
 
 
-def _rank_problem(problem: str, key: str, runs: Sequence[ComparedRun]) -> Table:
+def _rank_problem(problem: str, key: str, runs: Sequence[ComparedRun]) -> RankingTable:
     """Return the table of one problem's runs. Those that train by epochs get shared baselines first."""
     baselines: Sequence[Baseline] = []
     unit = ""
@@ -214,10 +216,10 @@ def _rank_problem(problem: str, key: str, runs: Sequence[ComparedRun]) -> Table:
         runs = add_caveat_on_autograd(runs)
     elif key in (STEP, SCRIPT_STEP):
         unit = _choose_unit_of_work(runs)
-    return Table(problem, key, _make_rows(cells(runs), key, unit), baselines=baselines, unit=unit)
+    return RankingTable(problem, key, _make_rows(cells(runs), key, unit), baselines=baselines, unit=unit)
 
 
-def _list_lines(rows: Sequence[Row]) -> list[Line]:
+def _list_lines(rows: Sequence[Row]) -> list[RankedLine]:
     lines = {}
     for row in rows:
         for line in row.lines:
@@ -277,7 +279,7 @@ def _make_rows(ranked: Sequence[Cell], key: str, unit: str) -> list[Row]:
 
 
 def _make_row(pair: Twins, name: str, key: str, unit: str = "") -> Row:
-    lines = {cell.kind: Line(cell, key, work=_count_work(cell, unit)) for cell in pair.cells}
+    lines = {cell.kind: RankedLine(cell, key, work=_count_work(cell, unit)) for cell in pair.cells}
     time_error = None
     if pair.real and pair.simulated and key != RUN:  # a real script's run time includes its imports
         time_error = error(undisturbed(pair.real), predicted(pair.simulated), partial(value, key=key))
@@ -299,7 +301,7 @@ def _make_rows_of_primitives(pairs: Sequence[Twins]) -> Iterator[Row]:
 
 def _rank_rows(rows: Sequence[Row]) -> list[Row]:
     """Return the rows with ranks on each clock. A cell that is in several rows has one rank."""
-    ranked: dict[int, Line] = {}
+    ranked: dict[int, RankedLine] = {}
     counts: Counter[str] = Counter()
     for line in sorted(_list_lines(rows), key=_order_line):
         counts[line.cell.kind] += 1
@@ -311,7 +313,7 @@ def _rank_rows(rows: Sequence[Row]) -> list[Row]:
     return sorted(ranked_rows, key=lambda row: (row.real is None, row.first_line.rank))
 
 
-def _order_line(line: Line) -> tuple:
+def _order_line(line: RankedLine) -> tuple:
     """Return a line's sort key: first a penalty for failed runs, then the time, or else the target's final metric."""
     # Misses and a blow-up add at most 1 each. So the 3 puts a line with an invalid time behind all valid ones.
     penalty = line.failed_share + (1 if line.cell.has_blown_up else 0) + (3 if line.is_invalid else 0)

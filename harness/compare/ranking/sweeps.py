@@ -12,8 +12,8 @@ from functools import cached_property
 from typing import Any
 
 from harness.compare.grouping.design import Design, is_number, order_value
-from harness.compare.ranking.lines import Line
-from harness.compare.ranking.rows import Row, Table
+from harness.compare.ranking.lines import RankedLine
+from harness.compare.ranking.rows import RankingTable, Row
 from harness.compare.reading.settings import WORKERS
 
 
@@ -32,8 +32,8 @@ class Series:
     pair: str
     name: str
     subject: str
-    lines: Mapping[Any, Line]
-    best: Line
+    lines: Mapping[Any, RankedLine]
+    best: RankedLine
 
     @property
     def kind(self) -> str:
@@ -63,7 +63,7 @@ class Sweep:
     is_along_setting: bool = False
 
     @cached_property
-    def lines(self) -> list[Line]:
+    def lines(self) -> list[RankedLine]:
         """One line for each cell."""
         line_by_cell = {id(line.cell): line for row in self.rows for line in row.lines}
         return list(line_by_cell.values())
@@ -109,7 +109,7 @@ class Sweep:
         """The setting's name in titles and sentences, such as "period"."""
         return self.design.name_factor(self.setting)
 
-    def get_value(self, line: Line) -> Any:
+    def get_value(self, line: RankedLine) -> Any:
         """Return a cell's value of the setting; None if the cell lacks it, or if it is no number, such as null."""
         value = self.design.get_value(line.cell, self.setting)
         return value if is_number(value) else None
@@ -118,15 +118,15 @@ class Sweep:
         """Return a value of the setting in words, such as "period=16" or "4 workers"."""
         return self.design.name_value(self.setting, value)
 
-    def find_series(self, line: Line) -> Series:
+    def find_series(self, line: RankedLine) -> Series:
         """Return the series that has a cell."""
         return next(series for series in self.series if _has_cell(series.lines.values(), line))
 
     @cached_property
-    def _groups(self) -> list[list[Line]]:
+    def _groups(self) -> list[list[RankedLine]]:
         """The lines of each series: they agree in their clock and in all factors but the swept setting."""
         other_factors = [factor for factor in self.design.factors if factor != self.setting]
-        groups: dict[tuple, list[Line]] = {}
+        groups: dict[tuple, list[RankedLine]] = {}
         for line in self.lines:
             key = [line.cell.kind, *self.design.get_values(line.cell, other_factors).values()]
             if self.get_value(line) is None:
@@ -148,7 +148,7 @@ class Sweep:
                 names.append(setting)
         return names
 
-    def _name_parts(self, line: Line) -> tuple[str, str, list[str]]:
+    def _name_parts(self, line: RankedLine) -> tuple[str, str, list[str]]:
         """Return the method of a cell's series, words such as " on sim_ethernet", and the series' other conditions."""
         hidden = list(self.fixed)
         named_settings = list(self._named_conditions)
@@ -168,7 +168,7 @@ class Sweep:
         return method, machine, conditions
 
 
-def find_sweeps(table: Table) -> list[Sweep]:
+def find_sweeps(table: RankingTable) -> list[Sweep]:
     """Return a table along each number that it varies, and then along the workers.
 
     Settings that the user has swept come before those that may only follow from them. Then more values come first.
@@ -187,9 +187,9 @@ def find_sweeps(table: Table) -> list[Sweep]:
     return varied
 
 
-def _has_cell(lines: Iterable[Line], line: Line) -> bool:
+def _has_cell(lines: Iterable[RankedLine], line: RankedLine) -> bool:
     return any(line.cell is other.cell for other in lines)
 
 
-def _list_numeric_factors(table: Table) -> list[str]:
+def _list_numeric_factors(table: RankingTable) -> list[str]:
     return list(filter(table.design.is_numeric, table.design.factors))

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from harness.compare.grouping.cells import Cell
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.reading.run import REPETITION
 from harness.compare.reading.settings import UNSET, settings
 
@@ -17,7 +17,7 @@ BATCH = "algorithm.batch_size"  # the global batch has a column of its own
 TUNED_SETTINGS = "tuned_settings"  # a tuning adds this key to the manifests that it ranks, but stores it in no file
 
 
-def find_unnamed_settings(table: Table) -> dict[int, dict[str, Any]]:
+def find_unnamed_settings(table: RankingTable) -> dict[int, dict[str, Any]]:
     """Return the settings of the training in which cells differ although no label says so, by the cell's id."""
     cells = [line.cell for line in table.lines]
     # A manifest's "suited" lists the settings whose defaults were replaced to suit the run, as a learning rate may be.

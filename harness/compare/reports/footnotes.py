@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from harness.compare.grouping.cells import Cell
 from harness.compare.ranking.best_baseline import FROM_RECIPE, TUNED
 from harness.compare.ranking.errors import SPEEDUP_NAMES, WHOLLY_MEASURED
-from harness.compare.ranking.lines import EPOCH, TARGET, Line
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.lines import EPOCH, TARGET, RankedLine
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.reading.labels import format_label, format_value, labelled, list_common_settings
 from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.targets import TEST_SUBSET
@@ -27,7 +27,7 @@ from harness.records.time_scale import ID, TIMINGS
 STATED = ("learning_rate", "batch_size")  # the baseline's settings that a reader needs even if they are defaults
 
 
-def describe_baseline(table: Table, kind: str) -> str:
+def describe_baseline(table: RankingTable, kind: str) -> str:
     """Return what the speedups of a clock are measured against, and whether it is tuned; "" if they have none."""
     sentences = []
     for baseline in table.baselines:
@@ -42,14 +42,14 @@ def describe_baseline(table: Table, kind: str) -> str:
             tuning = "Its learning rate was chosen for this problem, and its batch size was not searched"
         elif baseline.tried > 1:
             tuning = f"It is the best of {baseline.tried} settings but not tuned, so the speedups may be too large"
-        result = _describe_result(Line(baseline.cell, table.key))
+        result = _describe_result(RankedLine(baseline.cell, table.key))
         subject = f"On {name_hardware(baseline.cell)}, speedups" if baseline.machine else "Speedups"
         name = _name_baseline(baseline.cell)
         sentences.append(f"{subject} are against the sequential baseline, {name}{result}. {tuning}.")
     return " ".join(sentences)
 
 
-def list_table_notes(table: Table, kind: str) -> Iterator[str]:
+def list_table_notes(table: RankingTable, kind: str) -> Iterator[str]:
     """Yield the caveats that hold for all rows of a clock."""
     runs: list[ComparedRun] = []
     for line in table.on(kind):
@@ -73,7 +73,7 @@ def list_table_notes(table: Table, kind: str) -> Iterator[str]:
         yield "The error of predicted steps is unknown" + (" for some rows." if errors else ".")
 
 
-def list_row_notes(table: Table, contest: Contest, line: Line, outcome: str) -> list[str]:
+def list_row_notes(table: RankingTable, contest: Contest, line: RankedLine, outcome: str) -> list[str]:
     """Return the caveats of a row. Rows with the same caveat get the same sentence, so that they share a note.
 
     Args:
@@ -100,7 +100,7 @@ def _name_baseline(cell: Cell) -> str:
     return f"{labelled(cell.option, *settings).replace(',', ', ')} on {name_hardware(cell)}"
 
 
-def _describe_result(line: Line) -> str:
+def _describe_result(line: RankedLine) -> str:
     """Return a clause with a baseline's time, which begins with a comma; "" if it has none, and missed no target."""
     if line.time is None:
         failure = "did not hold" if line.lost else "missed"
@@ -112,7 +112,7 @@ def _describe_result(line: Line) -> str:
     return f", which took {describe_time(line)} {work} ({basis})"
 
 
-def _describe_simulation(table: Table) -> str:
+def _describe_simulation(table: RankingTable) -> str:
     errors = [row.error.signed for row in list_true_twins(table) if row.error]
     if not errors:
         return "No real run in this comparison checks the simulated times."
@@ -124,7 +124,7 @@ def _describe_simulation(table: Table) -> str:
     return f"{sentence}."
 
 
-def _describe_standing(contest: Contest, line: Line, outcome: str) -> Iterator[str]:
+def _describe_standing(contest: Contest, line: RankedLine, outcome: str) -> Iterator[str]:
     """Yield what a row's place in its contest does not show."""
     result = contest.result
     contenders = [other for other in contest.lines if result.rate(other) in (TIED, UNDECIDED)]
@@ -146,7 +146,7 @@ def _describe_standing(contest: Contest, line: Line, outcome: str) -> Iterator[s
         yield "The lead may lie within the error of the predicted steps."
 
 
-def _describe_runs(line: Line) -> Iterator[str]:
+def _describe_runs(line: RankedLine) -> Iterator[str]:
     """Yield what happened to the runs of a row, and why its time may be wrong."""
     runs = line.cell.runs
     diverged = [run for run in runs if run.status == "diverged"]
@@ -182,7 +182,7 @@ def _count_runs(count: int, total: int) -> str:
     return "The run" if total == 1 else "All runs"
 
 
-def _describe_speedup(table: Table, line: Line) -> Iterator[str]:
+def _describe_speedup(table: RankingTable, line: RankedLine) -> Iterator[str]:
     """Yield against what a row's speedups are taken, unless the caption says it, and why they may be wrong."""
     if not line.speedups and not line.common_speedups:
         return
@@ -195,7 +195,7 @@ def _describe_speedup(table: Table, line: Line) -> Iterator[str]:
         yield "The baseline ended too soon after the target to settle its time, so a longer one may move the speedup."
 
 
-def _describe_other_baselines(table: Table, line: Line) -> Iterator[str]:
+def _describe_other_baselines(table: RankingTable, line: RankedLine) -> Iterator[str]:
     """Yield a note for each run with another baseline than the table's, and one if that baseline had other seeds."""
     seeds = set()  # those with a speedup to the target against the table's baseline
     for run in line.cell.runs:

@@ -9,7 +9,7 @@ from pathlib import Path
 lazy import pandas as pd
 
 from harness.compare.grouping.cells import Cell
-from harness.compare.ranking.rows import Table, tables
+from harness.compare.ranking.rows import RankingTable, tables
 from harness.compare.reading.frames import CLOCK, make_frame, tabulate_evaluations, tabulate_runs
 from harness.compare.reading.run import ComparedRun
 from harness.compare.reports.paper import write_latex, write_markdown
@@ -22,13 +22,13 @@ from harness.environment.whole_files import replace_whole
 METHOD_COLUMNS = ("winner", "leader", "runner_up", "tied", "stopped_early", "won_by")
 
 
-def list_ranked_runs(ranked: Sequence[Table]) -> list[ComparedRun]:
+def list_ranked_runs(ranked: Sequence[RankingTable]) -> list[ComparedRun]:
     """Return the runs that count in some tables, with the speedups that these show, in the order of the rows."""
     run_by_folder = {run.directory: run for table in ranked for run in table.runs}
     return list(run_by_folder.values())
 
 
-def tabulate_winners(ranked: Sequence[Table]) -> pd.DataFrame:
+def tabulate_winners(ranked: Sequence[RankingTable]) -> pd.DataFrame:
     """Return a row for each condition under which methods compete.
 
     The columns are the problem, the clock and the factors of the condition, and these:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import chain, zip_longest
 
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.reading.labels import split_settings
 from harness.compare.reports.sheets import Sheet, SheetRow, list_sheets
 from harness.compare.verdict.judge import TIED, UNDECIDED, WON
@@ -30,7 +30,7 @@ _ACCENTS = "\u0300\u0301\u0302\u0303\u0308\u030a\u030c\u0327"  # those that LaTe
 _GREEK = "αβγδεζηθκμνξπρστφχψω"  # the last word of their Unicode names is their command in LaTeX
 
 
-def write_markdown(ranked: Sequence[Table]) -> str:
+def write_markdown(ranked: Sequence[RankingTable]) -> str:
     """Return a Markdown table with its caption and its notes for each problem and clock."""
     lines = []
     for sheet in list_sheets(ranked):
@@ -51,7 +51,7 @@ def write_markdown(ranked: Sequence[Table]) -> str:
     return "\n".join(lines)
 
 
-def write_latex(ranked: Sequence[Table]) -> str:
+def write_latex(ranked: Sequence[RankingTable]) -> str:
     """Return a LaTeX `table` environment for each problem and clock, or several for a long table."""
     pages = []
     for sheet in list_sheets(ranked):

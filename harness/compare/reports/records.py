@@ -46,8 +46,8 @@ from harness.compare.grouping.quantities import (
     tokens_per_s,
 )
 from harness.compare.grouping.statistics import Interval
-from harness.compare.ranking.lines import COMMON_VALUE, TARGET, Line
-from harness.compare.ranking.rows import Row, Table, tables
+from harness.compare.ranking.lines import COMMON_VALUE, TARGET, RankedLine
+from harness.compare.ranking.rows import RankingTable, Row, tables
 from harness.compare.ranking.unnamed import find_unnamed_settings
 from harness.compare.reading.frames import ALWAYS_SHOWN
 from harness.compare.reading.run import ComparedRun
@@ -142,7 +142,7 @@ def read_records(path: Path) -> list[Record]:
     return rows
 
 
-def _list_factors(table: Table, row: Row) -> Record:
+def _list_factors(table: RankingTable, row: Row) -> Record:
     """Return a row's values of the varied settings, except for those that `_identify_row` or `_list_results` gives."""
     values = {}
     for design in (table.overall_design, table.design):
@@ -156,7 +156,7 @@ def _list_factors(table: Table, row: Row) -> Record:
     return values
 
 
-def _list_standings(table: Table) -> dict[int, Record]:
+def _list_standings(table: RankingTable) -> dict[int, Record]:
     """Return how each cell stands against the other methods under its condition, by the cell's id."""
     standings: dict[int, Record] = {}
     for kind in KINDS:
@@ -171,7 +171,7 @@ def _list_standings(table: Table) -> dict[int, Record]:
     return standings
 
 
-def _summarize_metrics(line: Line, keys: Sequence[str]) -> Iterator[tuple[str, float]]:
+def _summarize_metrics(line: RankedLine, keys: Sequence[str]) -> Iterator[tuple[str, float]]:
     """Yield the mean of each metric over the runs, and its standard deviation over the seeds if there are several."""
     for key in keys:
         values = line.cell.values(key)
@@ -182,7 +182,7 @@ def _summarize_metrics(line: Line, keys: Sequence[str]) -> Iterator[tuple[str, f
             yield f"{key}_std", deviation
 
 
-def _build_record(table: Table, row: Row, races: Sequence[Undecided]) -> Record:
+def _build_record(table: RankingTable, row: Row, races: Sequence[Undecided]) -> Record:
     record = _identify_row(table, row)
     for line in row.lines:
         entries = dict(_list_results(line))
@@ -203,7 +203,7 @@ def _build_record(table: Table, row: Row, races: Sequence[Undecided]) -> Record:
     return record
 
 
-def _identify_row(table: Table, row: Row) -> Record:
+def _identify_row(table: RankingTable, row: Row) -> Record:
     """Return the entries that tell which row a record is, and how it is ranked."""
     ranked_by = table.key or "primitives"
     if table.unit:
@@ -244,7 +244,7 @@ def _list_errors(row: Row) -> Iterator[tuple[str, Any]]:
         yield f"{name}_cause", part
 
 
-def _list_results(line: Line) -> Iterator[tuple[str, Any]]:  # noqa: C901 - a flat list of independent columns
+def _list_results(line: RankedLine) -> Iterator[tuple[str, Any]]:  # noqa: C901 - a flat list of independent columns
     """Yield the keys and values of a twin's results, in the order of the columns."""
     yield "hardware", line.cell.hardware
     yield "rank", line.rank
@@ -285,7 +285,7 @@ def _list_results(line: Line) -> Iterator[tuple[str, Any]]:  # noqa: C901 - a fl
             yield from _flatten_interval(key, mean)
 
 
-def _list_caveats(line: Line) -> Iterator[tuple[str, Any]]:
+def _list_caveats(line: RankedLine) -> Iterator[tuple[str, Any]]:
     first_by_kind = {caveat.kind: caveat for caveat in reversed(line.caveats)}  # earlier ones overwrite later ones
     if line.caveats:
         yield "caveat_kinds", "; ".join(sorted(first_by_kind))
@@ -296,7 +296,7 @@ def _list_caveats(line: Line) -> Iterator[tuple[str, Any]]:
         yield "speedup_doubt", first_by_kind["doubt"].text
 
 
-def _list_rates(line: Line, unit: str) -> Iterator[tuple[str, float]]:
+def _list_rates(line: RankedLine, unit: str) -> Iterator[tuple[str, float]]:
     if unit and line.rate:
         yield f"{unit}_per_s", line.rate
     token_rate = quantity(line.cell, tokens_per_s)
@@ -304,7 +304,7 @@ def _list_rates(line: Line, unit: str) -> Iterator[tuple[str, float]]:
         yield "tokens_per_s", token_rate.value
 
 
-def _describe_baseline(line: Line, table: Table) -> Iterator[tuple[str, Any]]:
+def _describe_baseline(line: RankedLine, table: RankingTable) -> Iterator[tuple[str, Any]]:
     """Yield the entries on the baseline of the line's first run that has one."""
     for run in line.cell.runs:
         if run.baseline is None:
@@ -317,7 +317,7 @@ def _describe_baseline(line: Line, table: Table) -> Iterator[tuple[str, Any]]:
         return
 
 
-def _describe_races(line: Line, races: Sequence[Undecided]) -> Iterator[tuple[str, Any]]:
+def _describe_races(line: RankedLine, races: Sequence[Undecided]) -> Iterator[tuple[str, Any]]:
     """Yield whether a run that stopped too early leaves a line undecided, and the settings that would decide it."""
     if any(line.cell is race.line.cell or line.cell is race.leader.cell for race in races):
         yield "undecided", True

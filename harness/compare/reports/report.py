@@ -16,7 +16,7 @@ import plotly.graph_objects as go
 
 from harness.compare.plots.catalogue import Plot, drawn
 from harness.compare.plots.selection import left_out
-from harness.compare.ranking.rows import Table, tables
+from harness.compare.ranking.rows import RankingTable, tables
 from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.runs import Skipped
 from harness.compare.reports.export import Captioned, name_figures
@@ -136,7 +136,7 @@ def html(runs: Sequence[ComparedRun], skipped: Sequence[Skipped], metrics: Seque
     return page(_name_study(ranked), body, figures)
 
 
-def _name_study(ranked: Sequence[Table]) -> str:
+def _name_study(ranked: Sequence[RankingTable]) -> str:
     """Return the problems and what was varied, such as "mnist1d, by algorithm, workers and seed"."""
     if not ranked:
         return "No runs to compare"
@@ -191,7 +191,7 @@ def show_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str
     return ['<div class="figures">', *shown, "</div>"]
 
 
-def fold_ranking(table: Table, is_alone: bool = False) -> str:
+def fold_ranking(table: RankingTable, is_alone: bool = False) -> str:
     """Return the HTML of a table's ranking. A long one is folded away, unless the page has no figure for it."""
     heading, ranking = next(parts(table))
     return fold(heading, show_ranking(ranking), is_open=ranking.row_count <= OPEN_LINES or is_alone)
@@ -215,7 +215,7 @@ def _show_commands(runs: Sequence[ComparedRun]) -> list[str]:
     return [fold(f"the commands of {len(commands)} sweeps", commands)]
 
 
-def _show_section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures: list[str]) -> Iterator[str]:
+def _show_section(table: RankingTable, plots: Sequence[tuple[Plot, go.Figure]], figures: list[str]) -> Iterator[str]:
     """Yield the HTML for one table with its plots, and append these, as JSON, to `figures`."""
     captioned = name_figures(plots)
     open_names = _choose_open_figures(table, [plot for plot, _ in plots])
@@ -237,7 +237,7 @@ def _show_section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures
     yield from fold_figures(captioned, figures)
 
 
-def _choose_open_figures(table: Table, plots: Sequence[Plot]) -> list[str]:
+def _choose_open_figures(table: RankingTable, plots: Sequence[Plot]) -> list[str]:
     """Return the names of the figures that are not folded away. They include the metrics of `--metric`."""
     # A panel is a main figure. Those with a `setting` plot a quantity, such as the speedup, over that swept setting.
     panels = {plot.quantity: plot.name for plot in plots if plot.is_panel and plot.setting}

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from harness.compare.grouping.quantities import SENT, average_bytes_to_target, measure_spread
 from harness.compare.grouping.statistics import Interval
-from harness.compare.ranking.lines import COMMON, EPOCH, RANKED_BY, SPEEDUPS, Line
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.lines import COMMON, EPOCH, RANKED_BY, SPEEDUPS, RankedLine
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.reading.labels import format_value, list_common_settings
 from harness.compare.reports.footnotes import describe_baseline, list_row_notes, list_table_notes
 from harness.compare.text.columns import choose_time_unit, format_factor
@@ -84,7 +84,7 @@ class Sheet:
     notes: list[tuple[str, str]]
 
 
-def list_sheets(ranked: Sequence[Table]) -> list[Sheet]:
+def list_sheets(ranked: Sequence[RankingTable]) -> list[Sheet]:
     """Return a sheet for each problem and clock."""
     sheets = []
     for table in ranked:
@@ -94,7 +94,7 @@ def list_sheets(ranked: Sequence[Table]) -> list[Sheet]:
     return sheets
 
 
-def _fill_sheet(table: Table, kind: str) -> Sheet:
+def _fill_sheet(table: RankingTable, kind: str) -> Sheet:
     """Return the sheet of one clock, "real" or "simulated". Its rows go contest by contest, each in order of rank."""
     design = table.design
     contests = hold_contests(table, kind)
@@ -104,7 +104,7 @@ def _fill_sheet(table: Table, kind: str) -> Sheet:
             factors.append(name)
     entries = {id(line): _list_entries(table, line) for line in table.on(kind)}
     headers = _choose_headers(list(entries.values()))
-    standings: list[tuple[Contest, Line, str]] = []  # for each row: its contest, its line and its outcome
+    standings: list[tuple[Contest, RankedLine, str]] = []  # for each row: its contest, its line and its outcome
     for contest in contests:
         standings += [(contest, line, _rate_line(table, contest, line)) for line in contest.standing]
     notes_by_row = [list_row_notes(table, contest, line, outcome) for contest, line, outcome in standings]
@@ -128,7 +128,7 @@ def _fill_sheet(table: Table, kind: str) -> Sheet:
     return Sheet(" ".join(filter(None, caption)), names, ["n", *headers], rows, notes)
 
 
-def _rate_line(table: Table, contest: Contest, line: Line) -> str:
+def _rate_line(table: RankingTable, contest: Contest, line: RankedLine) -> str:
     """Return the outcome that a row shows by bold or italics; "" without a rival, or if throughput decides instead."""
     if len(contest.lines) < 2 or contest.key != table.key:
         return ""
@@ -155,14 +155,14 @@ def _choose_headers(entries_by_row: Sequence[dict[str, Entry]]) -> list[str]:
     return [time_header, *filled_headers]
 
 
-def _list_entries(table: Table, line: Line) -> dict[str, Entry]:
+def _list_entries(table: RankingTable, line: RankedLine) -> dict[str, Entry]:
     """Return all results of a row by their headers, the time first."""
     unit = choose_time_unit(table)
     clock_unit = f"virtual {unit}" if line.cell.clock == "virtual" else unit
     time = _format_time(line, TIME_UNITS[unit])
     entries = {f"{RANKED_BY[table.key]} ({clock_unit})": time}
     if table.first_run.has_chosen_target:  # the runs had no target of their own, so show their time per epoch too
-        entries[f"{RANKED_BY[EPOCH]} ({clock_unit})"] = _format_time(Line(line.cell, EPOCH), TIME_UNITS[unit])
+        entries[f"{RANKED_BY[EPOCH]} ({clock_unit})"] = _format_time(RankedLine(line.cell, EPOCH), TIME_UNITS[unit])
     if table.unit:
         entries[f"{table.unit}/s"] = Entry(written(line.rate), "", time.num_seeds) if line.rate else Entry()
     speedups = _format_speedups(line)
@@ -177,18 +177,18 @@ def _list_entries(table: Table, line: Line) -> dict[str, Entry]:
     return entries
 
 
-def _list_metrics(table: Table) -> list[str]:
+def _list_metrics(table: RankingTable) -> list[str]:
     """Return the metrics whose final values a sheet has. A table without a target adds the loss and its own metric."""
     added = dict.fromkeys([LOSS, table.target.metric]) if table.had_no_target else {}
     return [metric for metric in added if metric not in table.metrics] + list(table.metrics)
 
 
-def _count_seeds(line: Line, *keys: str) -> int:
+def _count_seeds(line: RankedLine, *keys: str) -> int:
     """Return the number of seeds with a run that has all these keys of `summary.json`. Without keys, all count."""
     return len({run.repetition for run in line.cell.runs if set(keys) <= run.summary.keys()})
 
 
-def _format_results(line: Line, entries: Sequence[Entry]) -> list[list[str]]:
+def _format_results(line: RankedLine, entries: Sequence[Entry]) -> list[list[str]]:
     """Return a row's column "n", and then its entries, the time first. An entry with another n states that n."""
     num_seeds = _count_seeds(line)
     num_timed = entries[0].num_seeds  # the seeds that have a time
@@ -204,7 +204,7 @@ def _format_results(line: Line, entries: Sequence[Entry]) -> list[list[str]]:
     return results
 
 
-def _format_time(line: Line, unit_s: float) -> Entry:
+def _format_time(line: RankedLine, unit_s: float) -> Entry:
     if line.time is not None:
         about = ABOUT if line.is_rough else ""
         interval = _format_interval(line.time, lambda time_s: written(time_s / unit_s))
@@ -216,7 +216,7 @@ def _format_time(line: Line, unit_s: float) -> Entry:
     return Entry(f"> {written(line.missed_s / unit_s)}" if line.missed_s else "")
 
 
-def _format_speedups(line: Line) -> dict[str, Entry]:
+def _format_speedups(line: RankedLine) -> dict[str, Entry]:
     """Return the speedup and its factors by the names in `SPEEDUPS`: to the target, or else at the common value."""
     speedups = dict(line.speedups)
     summary_keys = [SPEEDUPS[name] for name in speedups]  # a seed counts for n if a run of it has all of these
@@ -244,7 +244,7 @@ def _format_interval(interval: Interval, format_end: Callable[[float], str]) -> 
     return f"[{', '.join(ends)}]"
 
 
-def _format_metric(line: Line, key: str) -> Entry:
+def _format_metric(line: RankedLine, key: str) -> Entry:
     values = line.cell.values(key)
     if not values:
         return Entry()
@@ -253,7 +253,7 @@ def _format_metric(line: Line, key: str) -> Entry:
     return Entry(f"{fmean(values):.4g}", spread, _count_seeds(line, key))
 
 
-def _describe_setting(table: Table, kind: str) -> str:
+def _describe_setting(table: RankingTable, kind: str) -> str:
     """Return the first sentence of the caption: the problem, the target, and what all rows share."""
     cells = [line.cell for line in table.on(kind)]
     words = "measured" if kind == "real" else "simulated"
@@ -267,7 +267,7 @@ def _describe_setting(table: Table, kind: str) -> str:
     return f"{title(table).replace('<=', '≤').replace('>=', '≥')}, {words}."
 
 
-def _explain_numbers(table: Table, kind: str, headers: Sequence[str]) -> list[str]:
+def _explain_numbers(table: RankingTable, kind: str, headers: Sequence[str]) -> list[str]:
     """Return the sentences that say which averages and which intervals a sheet has."""
     lines = table.on(kind)
     has_speedups = SPEEDUP_HEADERS["time_to_target"] in headers
@@ -290,7 +290,7 @@ def _explain_numbers(table: Table, kind: str, headers: Sequence[str]) -> list[st
     return sentences
 
 
-def _explain_intervals(lines: Sequence[Line]) -> list[str]:
+def _explain_intervals(lines: Sequence[RankedLine]) -> list[str]:
     """Return a sentence for each kind of interval that some lines have."""
     sentences = {}  # by what the interval is taken from
     for line in lines:

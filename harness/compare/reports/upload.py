@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from harness.compare.plots.catalogue import drawn
 from harness.compare.plots.varied import SPAN
-from harness.compare.ranking.rows import Table, tables
+from harness.compare.ranking.rows import RankingTable, tables
 from harness.compare.ranking.sweeps import Sweep, find_sweeps
 from harness.compare.reading.frames import tabulate_runs
 from harness.compare.reading.run import ComparedRun
@@ -29,7 +29,7 @@ RUNS = "runs"  # the key of the table of runs
 MAX_KEY = 100  # the most characters of a part of a key, which W&B also uses as the name of a file
 
 
-class Part(NamedTuple):
+class ProblemReport(NamedTuple):
     """One problem's part of the report.
 
     Args:
@@ -59,10 +59,10 @@ def upload(runs: Sequence[ComparedRun]) -> str:
     return publish_comparison(settings, comparison)
 
 
-def describe_comparison(runs: Sequence[ComparedRun]) -> tuple[ComparisonRun, list[Part]]:
+def describe_comparison(runs: Sequence[ComparedRun]) -> tuple[ComparisonRun, list[ProblemReport]]:
     """Return the W&B run that shows what the report of these runs shows, and the report's parts."""
     figures: dict[str, Any] = {}
-    parts: list[Part] = []
+    parts: list[ProblemReport] = []
     conclusions = []
     ranked = tables(runs)
     for table in ranked:
@@ -82,7 +82,7 @@ def describe_comparison(runs: Sequence[ComparedRun]) -> tuple[ComparisonRun, lis
         if label != "hardware":  # a table of primitives has no conclusion
             conclusions.append(f"{table.problem}: {conclusion}")
         has_chosen_target = any(run.has_chosen_target for run in table.runs)
-        parts.append(Part(table.problem, sentences, list(drawn_by_key), swept, logarithmic, has_chosen_target))
+        parts.append(ProblemReport(table.problem, sentences, list(drawn_by_key), swept, logarithmic, has_chosen_target))
     rows = records(runs)
     groups = {run.manifest.get("group") for run in runs}  # the jobs of one sweep share a group
     summary: dict[str, Any] = {}
@@ -106,7 +106,7 @@ def _is_logarithmic(sweep: Sweep) -> bool:
     return smallest > 0 and (sweep.setting.endswith(("learning_rate", "_per_s")) or largest >= SPAN * smallest)
 
 
-def _list_runs(ranked: Sequence[Table]) -> list[Record]:
+def _list_runs(ranked: Sequence[RankingTable]) -> list[Record]:
     """Return the table of runs with its settings and numbers. Folders and commands stay on this machine."""
     frame = tabulate_runs(list_ranked_runs(ranked))
     settings = list(frame.columns[: frame.columns.get_loc("folder")])  # the settings come before that column

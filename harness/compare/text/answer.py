@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Sequence
 
 from harness.compare.ranking.best_baseline import Baseline
-from harness.compare.ranking.lines import SCRIPT_STEP, TARGET, Line
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.lines import SCRIPT_STEP, TARGET, RankedLine
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.text.caveats import caveats
 from harness.compare.text.conclusion import conclude, conclude_family
 from harness.compare.text.limits import describe_limits
@@ -30,19 +30,19 @@ from harness.target import LOSS
 from harness.terminal.caveats import SPEEDUP, TIME
 
 
-def answer(table: Table) -> Iterator[tuple[str, str]]:
+def answer(table: RankingTable) -> Iterator[tuple[str, str]]:
     """Yield the main conclusions of a comparison and then their caveats, as pairs of a label and a sentence."""
     yield from headlines(table)
     yield from caveats(table)
 
 
-def headlines(table: Table) -> Iterator[tuple[str, str]]:
+def headlines(table: RankingTable) -> Iterator[tuple[str, str]]:
     """Yield the lines above a ranking: the conclusion, and then its details."""
     yield from summarize(table)
     yield from list_details(table)
 
 
-def summarize(table: Table) -> Iterator[tuple[str, str]]:
+def summarize(table: RankingTable) -> Iterator[tuple[str, str]]:
     """Yield the conclusion or, if a table has none, its fastest rows."""
     conclusion = conclude(table)
     if conclusion:
@@ -57,7 +57,7 @@ def summarize(table: Table) -> Iterator[tuple[str, str]]:
         yield "all tables", across_tables
 
 
-def list_details(table: Table) -> list[tuple[str, str]]:
+def list_details(table: RankingTable) -> list[tuple[str, str]]:
     """Return the lines after the conclusion: each clock's limits and fastest row, the baselines, and the errors."""
     details = []
     for kind in KINDS:
@@ -70,7 +70,7 @@ def list_details(table: Table) -> list[tuple[str, str]]:
     return [(label, sentence) for label, sentence in details if sentence and sentence not in already_shown]
 
 
-def _name_fastest(table: Table, kind: str) -> Iterator[tuple[str, str]]:
+def _name_fastest(table: RankingTable, kind: str) -> Iterator[tuple[str, str]]:
     """Yield the line about the fastest row of a clock. If the sequential baseline is faster, its line comes first."""
     contest = hold_main_contest(table, kind)
     if contest is None:
@@ -92,7 +92,7 @@ def _name_fastest(table: Table, kind: str) -> Iterator[tuple[str, str]]:
         yield label, _describe_fastest(table, kind)
 
 
-def _describe_fastest(table: Table, kind: str) -> str:
+def _describe_fastest(table: RankingTable, kind: str) -> str:
     """Return the result of a clock's fastest row, with its lead and its speedup if all its runs held the target."""
     lines = table.on(kind)
     contest = hold_main_contest(table, kind)
@@ -115,7 +115,7 @@ def _describe_fastest(table: Table, kind: str) -> str:
     return f"{sentence}: {comparisons}" if comparisons else sentence
 
 
-def _describe_missed_target(table: Table, lines: Sequence[Line]) -> str:
+def _describe_missed_target(table: RankingTable, lines: Sequence[RankedLine]) -> str:
     """Return a sentence which says that no row of a clock has held the target, and names the row that came closest."""
     sentence = "no run reached the target"
     if any(line.lost for line in lines):
@@ -129,7 +129,7 @@ def _describe_missed_target(table: Table, lines: Sequence[Line]) -> str:
     return f"{sentence}; {described(closest.cell)} came closest, with {name} {closest.missed_loss:.3g}"
 
 
-def _describe_lead(table: Table, kind: str) -> str:
+def _describe_lead(table: RankingTable, kind: str) -> str:
     """Return the lead of a clock's fastest row over the next, or why it has none; "" if it is the only row."""
     contest = hold_main_contest(table, kind)
     if contest and contest.unlike_rivals:
@@ -163,7 +163,7 @@ def _describe_open_races(races: Sequence[Undecided]) -> str:
     return f"undecided: {reached}, but {counted(len(races), 'row')} stopped earlier"
 
 
-def _describe_speedup(line: Line) -> str:
+def _describe_speedup(line: RankedLine) -> str:
     """Return how a row compares with its baseline, with the interval and any doubts; "" if it has no speedup."""
     speedup = line.speedups.get("time_to_target")
     if line.key == TARGET and is_baseline_unranked(line):
@@ -185,10 +185,10 @@ def _describe_speedup(line: Line) -> str:
     return phrase
 
 
-def _describe_baseline(table: Table, baseline: Baseline) -> str:
+def _describe_baseline(table: RankingTable, baseline: Baseline) -> str:
     """Return which sequential setting the rows of a machine are compared with, and how it was chosen."""
     cell = baseline.cell
-    line = Line(cell, table.key)
+    line = RankedLine(cell, table.key)
     sentence = f"{name_algorithm(cell)} on {name_hardware(cell)}"
     if table.key == TARGET:
         if line.time:
@@ -223,7 +223,7 @@ def _describe_tuning(baseline: Baseline) -> str:
     return "the only sequential setting tried; baseline=tuned tunes it"
 
 
-def _count_rows_with_another_baseline(table: Table, baseline: Baseline) -> int:
+def _count_rows_with_another_baseline(table: RankingTable, baseline: Baseline) -> int:
     count = 0
     for line in table.on(baseline.cell.kind):
         compared_runs = [run for run in line.cell.runs if ID in run.summary]

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from rich.console import Console
 from rich.text import Text
 
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.text.answer import summarize
 from harness.compare.text.caveats import list_notes
 from harness.compare.text.conclusion import list_sentences, make_sentence
@@ -27,7 +27,7 @@ NO_RESULT = "No row has a result."  # the conclusion of a tuning that has no tab
 LEFT_OUT_FIRST = ("order", "losers", "equals", "simulated", "workers", "settings", "error")  # topics of `conclusion.py`
 
 
-def show_ranking(table: Table, console: Console, notes: Sequence[tuple[str, str]] = ()) -> None:
+def show_ranking(table: RankingTable, console: Console, notes: Sequence[tuple[str, str]] = ()) -> None:
     """Print a table's title, the labelled `notes` and its own, and its ranking."""
     original_width = console.width
     console.width = original_width if console.is_terminal else WIDTH
@@ -41,7 +41,7 @@ def show_ranking(table: Table, console: Console, notes: Sequence[tuple[str, str]
     console.width = original_width
 
 
-def show_conclusion(ranked: Sequence[Table], doubts: Sequence[Doubt], console: Console) -> None:
+def show_conclusion(ranked: Sequence[RankingTable], doubts: Sequence[Doubt], console: Console) -> None:
     """Print the conclusion of some tables, and the first of their ranked doubts with what to do about it."""
     lines = _word_doubt(doubts[0]) if doubts else {}
     room = MOST_WORDS - (_count_words(doubts[0].sentence, doubts[0].fix) if doubts else 0)
@@ -65,7 +65,7 @@ def count_further_doubts(doubts: Sequence[Doubt]) -> str:
     return f"{num_further} more doubt{'' if num_further == 1 else 's'}: "
 
 
-def _conclude_table(table: Table, room: int) -> list[str]:
+def _conclude_table(table: RankingTable, room: int) -> list[str]:
     """Return the most important sentences on one table that fit into `room` words. The first one always stays."""
     sentences = _list_sentences(table)
     for topic in [*LEFT_OUT_FIRST, *reversed(list(sentences)[1:])]:
@@ -74,7 +74,7 @@ def _conclude_table(table: Table, room: int) -> list[str]:
     return list(sentences.values())
 
 
-def _conclude_tables(ranked: Sequence[Table], room: int) -> list[str]:
+def _conclude_tables(ranked: Sequence[RankingTable], room: int) -> list[str]:
     """Return the first sentence of as many tables as fit into `room` words, and then how many tables are left."""
     problems = [table.problem for table in ranked]
     firsts = []
@@ -92,7 +92,7 @@ def _conclude_tables(ranked: Sequence[Table], room: int) -> list[str]:
     return sentences
 
 
-def _list_sentences(table: Table) -> dict[str, str]:
+def _list_sentences(table: RankingTable) -> dict[str, str]:
     # Scripts, primitives and tables without any result have no conclusion, but lines on their fastest rows.
     return list_sentences(table) or {label: make_sentence(text) for label, text in summarize(table)}
 
@@ -113,7 +113,7 @@ def _count_words(*texts: str) -> int:
     return sum(len(text.split()) for text in texts)
 
 
-def _has_many_twins(table: Table) -> bool:
+def _has_many_twins(table: RankingTable) -> bool:
     """Return whether a long table has nothing but the runs of one real machine, each with its simulated twin."""
     num_machines = len({line.cell.hardware for line in table.lines})  # the real machine and its model make 2
     all_have_twins = len(list_true_twins(table)) == len(table.rows)

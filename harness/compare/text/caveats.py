@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from harness.compare.grouping.machines import ANOTHER
 from harness.compare.ranking.errors import TOLERANCE, WHOLLY_MEASURED
 from harness.compare.ranking.lines import TARGET
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.ranking.unnamed import RATE
 from harness.compare.reading.labels import find_shared_settings
 from harness.compare.reading.options import spell_label
@@ -29,7 +29,7 @@ from harness.terminal.speedup import has_users_rate
 NAMED_FILES = 3  # the most changed files that a sentence names
 
 
-def caveats(table: Table) -> Iterator[tuple[str, str]]:
+def caveats(table: RankingTable) -> Iterator[tuple[str, str]]:
     """Yield all doubts about a table and all notes on its ranking, as pairs of a label and a sentence."""
     for doubt in list_doubts([table]):
         yield doubt.label, doubt.text
@@ -44,7 +44,7 @@ def caveats(table: Table) -> Iterator[tuple[str, str]]:
     yield from ((label, sentence) for label, sentence in details.items() if sentence)
 
 
-def list_doubts(ranked: Sequence[Table]) -> list[Doubt]:
+def list_doubts(ranked: Sequence[RankingTable]) -> list[Doubt]:
     """Return the doubts about some tables. The one that can move the answer furthest comes first."""
     doubts = [*list_open_questions(ranked), *describe_run_caveats([line for table in ranked for line in table.lines])]
     for table in ranked:
@@ -58,7 +58,7 @@ def list_doubts(ranked: Sequence[Table]) -> list[Doubt]:
     return _advise_tuning(doubts, command) if command else doubts
 
 
-def _doubt_users_rate(ranked: Sequence[Table]) -> Iterator[Doubt]:
+def _doubt_users_rate(ranked: Sequence[RankingTable]) -> Iterator[Doubt]:
     """Yield a doubt with the command of a tuning, if the user has given the learning rate of runs that it can tune."""
     runs = [run for table in ranked if table.key == TARGET for run in table.runs]
     if any(has_users_rate(run.summary) and COMMAND in run.summary for run in runs):
@@ -83,7 +83,7 @@ def _advise_tuning(doubts: Sequence[Doubt], command: str) -> list[Doubt]:
     return advised
 
 
-def list_notes(table: Table) -> Iterator[tuple[str, str]]:
+def list_notes(table: RankingTable) -> Iterator[tuple[str, str]]:
     """Yield the notes without which the ranking cannot be read, as pairs of a label and a sentence."""
     for note in dict.fromkeys(run.summary.get("measured/note") for run in table.runs):
         if note:
@@ -96,7 +96,7 @@ def list_notes(table: Table) -> Iterator[tuple[str, str]]:
     yield from ((label, sentence) for label, sentence in sentences.items() if sentence)
 
 
-def _doubt_ranking(table: Table) -> Iterator[Doubt]:
+def _doubt_ranking(table: RankingTable) -> Iterator[Doubt]:
     """Yield the doubts that concern a table's runs together."""
     num_lost = sum(len(line.lost) for line in table.lines)
     if num_lost:
@@ -120,14 +120,14 @@ def _doubt_ranking(table: Table) -> Iterator[Doubt]:
             yield Doubt(MINOR, label, sentence, fix)
 
 
-def _repeat_with_target(table: Table) -> str:
+def _repeat_with_target(table: RankingTable) -> str:
     """Return the command that repeats a sweep with its table's target; "" if the sweep has had that target."""
     overrides = list_target_overrides(table.first_run) if table.first_run.has_new_target else []
     is_only_table = len(table.rows) == len(table.all_rows)  # other tables have other targets
     return repeat_sweep(table.runs, overrides) if overrides and is_only_table else ""
 
 
-def _describe_versions(table: Table) -> Iterator[tuple[str, str]]:
+def _describe_versions(table: RankingTable) -> Iterator[tuple[str, str]]:
     """Yield a sentence for each part of the user's code or data that has changed between the runs."""
     files_by_setting: dict[str, dict[str, None]] = {}
     for run in table.runs:
@@ -148,7 +148,7 @@ def _describe_versions(table: Table) -> Iterator[tuple[str, str]]:
             yield "versions", f"{change}, so {counting}; {fix}"
 
 
-def _describe_early_ends(table: Table) -> str:
+def _describe_early_ends(table: RankingTable) -> str:
     """Return what the mark "ended early" means; "" if the table has none."""
     num_rows = sum(line.has_ended_too_soon for line in table.lines)
     has_baseline = any(line.has_baseline_ended_too_soon for line in table.lines)
@@ -162,7 +162,7 @@ def _describe_early_ends(table: Table) -> str:
     return f"{runs} ended just after the target, so a larger budget may change these {numbers}"
 
 
-def _describe_earlier_rule(table: Table) -> str:
+def _describe_earlier_rule(table: RankingTable) -> str:
     runs = [*table.runs, *(run.baseline for run in table.runs if run.baseline)]
     count = len({run.id for run in runs if run.summary.get(EARLIER_RULE)})
     if not count or table.key != TARGET:
@@ -170,13 +170,13 @@ def _describe_earlier_rule(table: Table) -> str:
     return f"the time of {counted(count, 'run')} is the one that an earlier release recorded, by its own rule"
 
 
-def _describe_repeated_times(table: Table) -> str:
+def _describe_repeated_times(table: RankingTable) -> str:
     if not any(line.cell.values(TIMINGS) for line in table.lines):
         return ""
     return "the time of a short real run is the median of its repeated timings, while its summary has the first one"
 
 
-def _describe_other_seeds(table: Table) -> str:
+def _describe_other_seeds(table: RankingTable) -> str:
     """Return a note on the rows whose speedups rest on other seeds than the baseline's time does; "" if none do."""
     count = 0
     for baseline in table.baselines:
@@ -191,7 +191,7 @@ def _describe_other_seeds(table: Table) -> str:
     return f"speedups are taken seed by seed, so the baseline's time does not divide to those of {rows}"
 
 
-def _describe_test_subset(table: Table) -> str:
+def _describe_test_subset(table: RankingTable) -> str:
     sizes: list[float] = []
     for line in table.lines:
         sizes.extend(line.cell.values(TEST_SUBSET))
@@ -201,14 +201,14 @@ def _describe_test_subset(table: Table) -> str:
     return f"{subset}; if there are more, run with target.metric={table.target.metric} for exact times"
 
 
-def _describe_measured_twins(table: Table) -> str:
+def _describe_measured_twins(table: RankingTable) -> str:
     for row in list_true_twins(table):
         if row.last_cell.values(WHOLLY_MEASURED):  # a twin with one worker has timed all that it simulates
             return "such a twin is a measurement of its own step, and counts in no error"
     return ""
 
 
-def _describe_common_values(table: Table) -> str:
+def _describe_common_values(table: RankingTable) -> str:
     """Return why some speedups are not taken at the target; "" if all are."""
     if not any(line.common_speedups for line in table.lines):
         return ""
@@ -217,7 +217,7 @@ def _describe_common_values(table: Table) -> str:
     return f"some speedups are taken at {value}, since {reason}"
 
 
-def _describe_missing_runs(table: Table) -> str:
+def _describe_missing_runs(table: RankingTable) -> str:
     """Return what to do about errors of the simulator that have too few runs for a verdict; "" if there are none."""
     unsure = []
     for row in list_true_twins(table):

@@ -18,8 +18,8 @@ from harness.compare.grouping.machines import ANOTHER
 from harness.compare.grouping.quantities import average_bytes_to_target, global_batch, quantity, tokens_per_s
 from harness.compare.grouping.statistics import Interval
 from harness.compare.ranking.best_baseline import LIMIT
-from harness.compare.ranking.lines import RANKED_BY, SCRIPT_STEP, SPEEDUPS, TARGET, Line
-from harness.compare.ranking.rows import Row, Table
+from harness.compare.ranking.lines import RANKED_BY, SCRIPT_STEP, SPEEDUPS, TARGET, RankedLine
+from harness.compare.ranking.rows import RankingTable, Row
 from harness.compare.ranking.unnamed import find_unnamed_settings
 from harness.compare.reading.labels import drop_settings, drop_unit, find_shared_settings, format_value
 from harness.compare.reading.options import name_option, spell_label
@@ -50,7 +50,7 @@ REMARKS = "  "  # the column for marks such as "missed" or "disturbed"
 SPEEDUP_ERRORS = {"time_to_target_speedup": "error of\nspeedup", "throughput_speedup": "error of\nthroughput"}
 
 
-def lay_out_ranking(table: Table, joins_twins: bool = False) -> Grid:
+def lay_out_ranking(table: RankingTable, joins_twins: bool = False) -> Grid:
     """Return a table's ranking in columns: a line for each cell or, with `joins_twins`, for each pair of twins."""
     unit = choose_time_unit(table)
     undecided = _find_undecided_cells(table)
@@ -95,13 +95,13 @@ def _find_needless_columns(lines: Sequence[dict[str, str]], with_results: Sequen
     return headers
 
 
-def _find_advised_cells(table: Table) -> set[int]:
+def _find_advised_cells(table: RankingTable) -> set[int]:
     """Return the ids of the cells that the conclusion recommends: one for each value of the swept conditions."""
     recommendations = list_recommendations(table, table.rows[0].first_cell.kind)  # of the real runs, if there are any
     return {id(choice.advised.cell) for choice in recommendations if choice.advised}
 
 
-def _join_twins(real: dict[str, str], simulated: dict[str, str], table: Table, unit: str) -> dict[str, str]:
+def _join_twins(real: dict[str, str], simulated: dict[str, str], table: RankingTable, unit: str) -> dict[str, str]:
     """Return the texts of a real line, followed by its twin's time and speedup, and their errors."""
     machine = simulated["hardware"]
     errors = ("error", *SPEEDUP_ERRORS.values())
@@ -112,11 +112,11 @@ def _join_twins(real: dict[str, str], simulated: dict[str, str], table: Table, u
     return texts | {header: simulated.get(header, "") for header in errors}
 
 
-def _name_time(table: Table) -> str:
+def _name_time(table: RankingTable) -> str:
     return RANKED_BY[table.key].replace(" to ", " to\n")
 
 
-def choose_time_unit(table: Table) -> str:
+def choose_time_unit(table: RankingTable) -> str:
     """Return the time unit in which the shortest time of a table is at least 1."""
     times_s = []
     for row in table.rows:
@@ -124,7 +124,7 @@ def choose_time_unit(table: Table) -> str:
     return choose_unit(min(times_s, default=1.0), TIME_UNITS)[0]
 
 
-def _find_undecided_cells(table: Table) -> set[int]:
+def _find_undecided_cells(table: RankingTable) -> set[int]:
     """Return the ids of the cells that stopped too early to tell whether they beat the leader."""
     cell_ids: set[int] = set()
     for kind in KINDS:
@@ -135,7 +135,7 @@ def _find_undecided_cells(table: Table) -> set[int]:
     return cell_ids
 
 
-def _order_by_condition(table: Table) -> tuple[list[Row], dict[int, int]]:
+def _order_by_condition(table: RankingTable) -> tuple[list[Row], dict[int, int]]:
     """Return the rows, sorted by condition if the table has a map of winners, and in that case ranks by cell id."""
     ranks: dict[int, int] = {}  # each cell's rank under its own condition
     places: dict[int, int] = {}  # each cell's position over all conditions
@@ -152,7 +152,7 @@ def _order_by_condition(table: Table) -> tuple[list[Row], dict[int, int]]:
     return rows, ranks
 
 
-def _format_settings(table: Table) -> dict[int, dict[str, str]]:
+def _format_settings(table: RankingTable) -> dict[int, dict[str, str]]:
     """Return the columns of the settings that differ between rows and are not in their names, by the cell's id."""
     unnamed = find_unnamed_settings(table)
     names = sorted(set().union(*unnamed.values()))
@@ -173,7 +173,13 @@ def _format_settings(table: Table) -> dict[int, dict[str, str]]:
 
 
 def _format_line(
-    row: Row, line: Line, table: Table, unit: str, is_undecided: bool, has_missed: bool, settings: dict[str, str]
+    row: Row,
+    line: RankedLine,
+    table: RankingTable,
+    unit: str,
+    is_undecided: bool,
+    has_missed: bool,
+    settings: dict[str, str],
 ) -> dict[str, str]:
     """Return the texts of a line by the headers of their columns, from left to right."""
     rank = ""
@@ -219,7 +225,7 @@ def _format_line(
     }
 
 
-def _find_final_value(line: Line, metric: str, has_missed: bool) -> float | None:
+def _find_final_value(line: RankedLine, metric: str, has_missed: bool) -> float | None:
     """Return the mean last value of the target's metric, if the table needs it and `FINAL_LOSS` does not have it.
 
     Args:
@@ -233,7 +239,7 @@ def _find_final_value(line: Line, metric: str, has_missed: bool) -> float | None
     return fmean(values) if values and (has_missed or line.had_no_target) else None
 
 
-def _format_test_loss(line: Line, table: Table, has_final_value: bool) -> str:
+def _format_test_loss(line: RankedLine, table: RankingTable, has_final_value: bool) -> str:
     """Return the mean test loss at the end; "" without a test set, or if another column has it."""
     key = "eval/loss"
     losses = line.cell.values(key)
@@ -241,14 +247,14 @@ def _format_test_loss(line: Line, table: Table, has_final_value: bool) -> str:
     return "" if is_shown or not losses else _format_number(fmean(losses))
 
 
-def _format_batch(line: Line) -> str:
+def _format_batch(line: RankedLine) -> str:
     if line.is_primitive:
         return ""
     batch = global_batch(line.cell.first_run)
     return f"{batch:,}" if batch else ""
 
 
-def _format_rates(line: Line, unit: str) -> dict[str, str]:
+def _format_rates(line: RankedLine, unit: str) -> dict[str, str]:
     """Return the columns with the work per second, if the table is ranked by it."""
     if not unit:
         return {}
@@ -259,7 +265,7 @@ def _format_rates(line: Line, unit: str) -> dict[str, str]:
     }
 
 
-def _format_time(line: Line, unit: str) -> str:
+def _format_time(line: RankedLine, unit: str) -> str:
     if line.time is not None:
         return written(line.time.value / TIME_UNITS[unit])
     if line.missed_s and not _has_diverged(line):
@@ -267,11 +273,11 @@ def _format_time(line: Line, unit: str) -> str:
     return ""  # a run that passed the target and fell back has no time, and its length is no bound
 
 
-def _has_diverged(line: Line) -> bool:
+def _has_diverged(line: RankedLine) -> bool:
     return any(run.status == "diverged" for run in line.cell.runs)
 
 
-def _format_epoch_time(line: Line, unit: str) -> str:
+def _format_epoch_time(line: RankedLine, unit: str) -> str:
     time = line.quantity("time_per_epoch") if line.cell.first_run.has_chosen_target else None
     return written(time.value / TIME_UNITS[unit]) if time else ""
 
@@ -285,7 +291,7 @@ def _format_interval(interval: Interval | None, unit: str) -> str:
     return f"{low} - {high}"
 
 
-def _format_remarks(line: Line, is_undecided: bool) -> str:
+def _format_remarks(line: RankedLine, is_undecided: bool) -> str:
     """Return the words that say why a line has no result, or why its numbers are less sound than they look."""
     has_blown_up = any(run.has_blown_up and run.status == "finished" for run in line.cell.runs)
     has_missed = line.key == TARGET and line.time is None and not line.cell.has_blown_up
@@ -308,7 +314,7 @@ def _format_remarks(line: Line, is_undecided: bool) -> str:
     return ", ".join(word for word, holds in applies.items() if word and holds)
 
 
-def _format_error(row: Row, line: Line) -> str:
+def _format_error(row: Row, line: RankedLine) -> str:
     """Return a simulated line's error, against its twin or at the nearest measured case."""
     if line.cell is row.twins.real or row.is_another_machine:
         return ""
@@ -321,7 +327,7 @@ def _format_error(row: Row, line: Line) -> str:
     return f"{signed(row.nearest.error.signed)} at {row.nearest.num_workers}"
 
 
-def _format_speedup_error(row: Row, line: Line, name: str) -> dict[str, str]:
+def _format_speedup_error(row: Row, line: RankedLine, name: str) -> dict[str, str]:
     """Return the column with a twin's error in one of `SPEEDUP_ERRORS`; no column if `name` is empty."""
     if not name:
         return {}
@@ -330,14 +336,14 @@ def _format_speedup_error(row: Row, line: Line, name: str) -> dict[str, str]:
     return {SPEEDUP_ERRORS[name]: text}
 
 
-def _format_difference(row: Row, line: Line) -> str:
+def _format_difference(row: Row, line: RankedLine) -> str:
     """Return how far a model of another machine is from the real line, or "yes" if unknown; "" for other lines."""
     if line.cell is not row.twins.simulated or not row.is_another_machine:
         return ""
     return signed(row.error.signed) if row.error else "yes"
 
 
-def list_factors(line: Line) -> list[float]:
+def list_factors(line: RankedLine) -> list[float]:
     """Return speedup, throughput and efficiency: to the target, else at the common value, else only the throughput."""
     if not line.common_speedups:
         return [line.speedups[name].value for name in SPEEDUPS if name in line.speedups]
@@ -346,20 +352,20 @@ def list_factors(line: Line) -> list[float]:
     return [speedup, speedup / efficiency, efficiency]
 
 
-def _format_speedup(line: Line) -> str:
+def _format_speedup(line: RankedLine) -> str:
     factors = [format_factor(value) for value in list_factors(line)]
     if len(factors) == len(SPEEDUPS):
         return "{} = {:>4} x {:>4}".format(*factors)
     return f"throughput {factors[0]:>4}" if factors else ""
 
 
-def _format_taken_at(line: Line) -> str:
+def _format_taken_at(line: RankedLine) -> str:
     if line.common_value is not None:
         return _format_number(line.common_value)
     return "target" if "time_to_target" in line.speedups else ""
 
 
-def _format_shares(line: Line) -> dict[str, str]:
+def _format_shares(line: RankedLine) -> dict[str, str]:
     """Return the columns with the percentage of the workers' time in each activity."""
     texts = dict.fromkeys(HEADERS.values(), NONE if line.shares else "")
     for activity, header in HEADERS.items():
@@ -368,7 +374,7 @@ def _format_shares(line: Line) -> dict[str, str]:
     return texts
 
 
-def _format_sent(line: Line) -> str:
+def _format_sent(line: RankedLine) -> str:
     """Return the bytes sent until the target, or else in the whole run, with "in all" if the table has a target."""
     sent_bytes = average_bytes_to_target(line.cell)
     if sent_bytes is not None:
@@ -382,7 +388,7 @@ def _format_sent(line: Line) -> str:
     return "" if line.cell.has_blown_up else NONE  # a run that diverged may have no counts
 
 
-def _format_metrics(line: Line, keys: Sequence[str]) -> dict[str, str]:
+def _format_metrics(line: RankedLine, keys: Sequence[str]) -> dict[str, str]:
     """Return the means of the metrics that the user asks for."""
     texts = {}
     for key in keys:

@@ -21,8 +21,8 @@ from functools import partial
 
 from harness.compare.grouping.design import Design, count_workers
 from harness.compare.grouping.quantities import quantity, value
-from harness.compare.ranking.lines import EPOCH, STEP, TARGET, Line
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.lines import EPOCH, STEP, TARGET, RankedLine
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.reading.options import name_optimizer
 from harness.compare.reading.settings import WORKERS
 from harness.compare.text.columns import format_factor, list_factors
@@ -54,17 +54,17 @@ LESS_TAUGHT = "each sample teaches less"  # a lower statistical efficiency, in p
 _FIRST_WORDS = re.compile("(a run|another|in|it|more|no|nothing|on|one|runs|some|the|these|with|workers) ")
 
 
-def conclude(table: Table) -> str:
+def conclude(table: RankingTable) -> str:
     """Return the conclusion, with a line for each sentence; "" if the table has none."""
     return "\n".join(list_sentences(table).values())
 
 
-def conclude_family(table: Table) -> str:
+def conclude_family(table: RankingTable) -> str:
     """Return the conclusion across the tables of a sweep over a setting of the problem; "" if there is none."""
     return conclude(table.family) if table.family else ""
 
 
-def list_sentences(table: Table) -> dict[str, str]:
+def list_sentences(table: RankingTable) -> dict[str, str]:
     """Return the sentences of the conclusion by their topics. Scripts and primitives have none."""
     kind, *other_kinds = [kind for kind in KINDS if table.on(kind)]
     clauses = _conclude_clock(table, kind)
@@ -87,7 +87,7 @@ def make_sentence(clause: str) -> str:
     return f"{initial}{clause[1:]}."
 
 
-def _conclude_clock(table: Table, kind: str) -> dict[str, str]:
+def _conclude_clock(table: RankingTable, kind: str) -> dict[str, str]:
     """Return the clauses on the runs of one clock by their topics, some of which may be empty."""
     main = find_main_recommendation(table, kind) if table.key in (TARGET, EPOCH, STEP) else None
     if all(line.cell.has_blown_up for line in table.on(kind)):
@@ -128,7 +128,7 @@ def _describe_miss(recommendation: Recommendation) -> str:
     return f"no row {held}, so only throughput is compared"
 
 
-def _describe_choice(table: Table, recommendation: Recommendation) -> str:
+def _describe_choice(table: RankingTable, recommendation: Recommendation) -> str:
     """Return which cell to use and how fast it is, or that it does not beat one worker."""
     contest = recommendation.contest
     lines = recommendation.lines
@@ -162,7 +162,7 @@ def _describe_choice(table: Table, recommendation: Recommendation) -> str:
     return f"nothing {beats} {ONE_WORKER}: {leader} has {speedup} its speed"
 
 
-def _describe_optimizer(design: Design, line: Line) -> str:
+def _describe_optimizer(design: Design, line: RankedLine) -> str:
     """Return words such as " with the optimizer adam"; "" if a cell has none, or if its name has it."""
     optimizer = name_optimizer(line.cell.first_run)
     if not optimizer or "optimizer=" in _name_method(design, line):
@@ -184,9 +184,9 @@ def _describe_equals(recommendation: Recommendation) -> str:
     return f"{list_names(names)} {'is' if len(names) == 1 else 'are'} not clearly slower"
 
 
-def _describe_blown_up(table: Table, kind: str) -> str:
+def _describe_blown_up(table: RankingTable, kind: str) -> str:
     """Return which methods have blown up, and on how many workers if not on all; "" if none has."""
-    lines_by_method: dict[str, list[Line]] = {}
+    lines_by_method: dict[str, list[RankedLine]] = {}
     for line in table.on(kind):
         lines_by_method.setdefault(_name_method(table.design, line), []).append(line)
     names = []
@@ -200,7 +200,7 @@ def _describe_blown_up(table: Table, kind: str) -> str:
     return f"runs of {list_names(names)} blew up" if names else ""
 
 
-def _describe_speedups(lines: Sequence[Line], key: str) -> str:
+def _describe_speedups(lines: Sequence[RankedLine], key: str) -> str:
     """Return the range of some cells' speedups."""
     verdicts = filter(None, (judge_speedup(line, key) for line in lines))
     ratios = describe_ratios([verdict.lead for verdict in verdicts])
@@ -208,7 +208,7 @@ def _describe_speedups(lines: Sequence[Line], key: str) -> str:
     return f"about {ratios}" if is_rough else ratios
 
 
-def _describe_throughput(line: Line, key: str) -> str:
+def _describe_throughput(line: RankedLine, key: str) -> str:
     """Return a cell's speedup in throughput as its row has it, which is up to the common value if there is one."""
     if not line.common_speedups:
         return _describe_speedups([line], key)
@@ -216,20 +216,20 @@ def _describe_throughput(line: Line, key: str) -> str:
     return f"{format_factor(throughput)}x"
 
 
-def _describe_marks(lines: Sequence[Line], number: str) -> str:
+def _describe_marks(lines: Sequence[RankedLine], number: str) -> str:
     """Return words such as " (disturbed)" if some cells have a caveat on `number`, `TIME` or `SPEEDUP`; else ""."""
     marks = sorted({word for line in lines for word in name_marks(line, number)})
     return f" ({', '.join(marks)})" if marks else ""
 
 
-def _describe_rate(line: Line) -> str:
+def _describe_rate(line: RankedLine) -> str:
     rate = quantity(line.cell, partial(value, key=THROUGHPUT))
     if rate is None:
         return f"with {describe_time(line)} an epoch"
     return f"{written(rate.value)} samples a {'second' if line.cell.kind == 'real' else 'virtual second'}"
 
 
-def _describe_result(table: Table, line: Line) -> str:
+def _describe_result(table: RankingTable, line: RankedLine) -> str:
     """Return the result of a cell that is compared with no sequential run."""
     result = describe_rate(line, table.unit) if table.unit else describe_time(line)
     if table.key == TARGET:
@@ -265,7 +265,7 @@ def _describe_more_workers(recommendation: Recommendation) -> str:
     return f"more workers show no gain, since {reason}"
 
 
-def _lacks_efficiency(line: Line, best: Line) -> bool:
+def _lacks_efficiency(line: RankedLine, best: RankedLine) -> bool:
     """Return whether a cell with more workers than `best` loses more by needing more samples than by its throughput."""
     epochs = quantity(line.cell, partial(value, key=EPOCHS))
     best_epochs = quantity(best.cell, partial(value, key=EPOCHS))
@@ -279,7 +279,7 @@ def _lacks_efficiency(line: Line, best: Line) -> bool:
 def _describe_losers(recommendation: Recommendation) -> str:
     """Return which methods lose to one worker even at their best; "" unless another one wins."""
     contest = recommendation.contest
-    best_by_method: dict[str, Line] = {}
+    best_by_method: dict[str, RankedLine] = {}
     for line in contest.finishers:
         best_by_method.setdefault(_name_method(contest.design, line), line)
     names = []
@@ -329,11 +329,11 @@ def _describe_winner(recommendation: Recommendation, names_workers: bool) -> str
     return f"{list_names(names)} {'tie' if contest.result.outcome == TIED else 'lead'}"
 
 
-def _name_method(design: Design, line: Line) -> str:
+def _name_method(design: Design, line: RankedLine) -> str:
     return design.name_method(line.cell, without=[WORKERS])
 
 
-def _name_with_workers(design: Design, lines: Sequence[Line]) -> str:
+def _name_with_workers(design: Design, lines: Sequence[RankedLine]) -> str:
     """Return words such as "ddp and gossip on 4 workers"."""
     counts = sorted({line.cell.num_workers for line in lines})
     workers = count_workers(counts[0]) if len(counts) == 1 else f"{counts[0]} to {counts[-1]} workers"

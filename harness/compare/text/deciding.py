@@ -9,8 +9,8 @@ from pathlib import Path
 from statistics import fmean
 
 from harness.compare.ranking.best_baseline import TUNED
-from harness.compare.ranking.lines import TARGET, Line
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.lines import TARGET, RankedLine
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.reading.run import ComparedRun
 from harness.compare.text.conclusion import list_names
 from harness.compare.text.doubts import FEW_SEEDS, MINOR, MISSED_TARGET, POOR_WINNER, Doubt
@@ -40,7 +40,7 @@ NEGLIGIBLE = 0.01  # losses below this fraction of the target are all equally go
 _BUDGET_OVERRIDE = re.compile(r"\b(?:budget|problem|target)\.\w+=[^\s,;]+")  # advice is stored only as text
 
 
-def list_open_questions(ranked: Sequence[Table]) -> Iterator[Doubt]:
+def list_open_questions(ranked: Sequence[RankingTable]) -> Iterator[Doubt]:
     """Yield the doubts about the contests of some tables. One command adds the seeds for all of them."""
     contests = []
     for table in ranked:
@@ -58,7 +58,7 @@ def list_open_questions(ranked: Sequence[Table]) -> Iterator[Doubt]:
     yield from _doubt_predictions(contests)
 
 
-def list_urgent_races(table: Table, kind: str) -> list[tuple[Contest, Undecided]]:
+def list_urgent_races(table: RankingTable, kind: str) -> list[tuple[Contest, Undecided]]:
     """Return the first cells that stopped too early and could change a recommendation, with their contests."""
     races = {}
     for recommendation in list_recommendations(table, kind):
@@ -67,7 +67,7 @@ def list_urgent_races(table: Table, kind: str) -> list[tuple[Contest, Undecided]
     return list(races.values())[:COMMANDS]
 
 
-def name_row(contest: Contest, line: Line | None) -> str:
+def name_row(contest: Contest, line: RankedLine | None) -> str:
     """Return a competitor's method, with its workers if the contest has several numbers. None is the baseline."""
     if line is None:
         return ONE_WORKER
@@ -101,7 +101,7 @@ def _doubt_seeds(contests: Sequence[Contest]) -> Iterator[Doubt]:
     yield Doubt(FEW_SEEDS, LABEL, describe_open_duels(real_first), fix, command)
 
 
-def _doubt_final_loss(table: Table, kind: str) -> Iterator[Doubt]:
+def _doubt_final_loss(table: RankingTable, kind: str) -> Iterator[Doubt]:
     """Yield a doubt if the winner ends with a much higher training loss than a rival."""
     main = find_main_recommendation(table, kind)
     if main is None or main.contest.key != TARGET or not table.target.is_on_training_loss:
@@ -130,14 +130,14 @@ def _doubt_final_loss(table: Table, kind: str) -> Iterator[Doubt]:
     yield Doubt(POOR_WINNER, "final loss", sentence, "compare them at a harder target", command)
 
 
-def _read_final_loss(line: Line) -> float:
+def _read_final_loss(line: RankedLine) -> float:
     """Return the mean training loss with which a cell's runs used up their budget; 0 if one has none."""
     losses = line.cell.values(LOSS)
     ends_at_target = any(run.config.get("budget", {}).get("until_target") for run in line.cell.runs)
     return 0.0 if ends_at_target or len(losses) < len(line.cell.runs) else fmean(losses)
 
 
-def _count_epochs(line: Line) -> float:
+def _count_epochs(line: RankedLine) -> float:
     return max(line.cell.values("progress/epoch"), default=0.0)
 
 
@@ -177,7 +177,7 @@ def _doubt_baseline(contests: Sequence[Contest]) -> Iterator[Doubt]:
             return
 
 
-def _advise_on_baseline(leader: Line, runs: Sequence[ComparedRun]) -> tuple[str, str, list[str]]:
+def _advise_on_baseline(leader: RankedLine, runs: Sequence[ComparedRun]) -> tuple[str, str, list[str]]:
     """Return why a leader's baseline has no time to the target, what would give it one, and overrides for all runs."""
     if is_baseline_gone(leader):
         fix = "compare these runs where they were made, or copy their whole runs_dir"

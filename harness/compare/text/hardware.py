@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.reading.run import ComparedRun
 from harness.compare.text.sentences import join_words
 from harness.records.canonical import find_class_name
@@ -20,7 +20,7 @@ MOST_GPUS_OF_A_HOST = 16  # as in a DGX-2; a larger `devices_per_host` is the NV
 NETWORKS = {"SharedCard": "Ethernet", "FatTree": "a fat tree", "Torus": "a torus"}  # by the name of the class
 
 
-def describe_machines(table: Table) -> list[tuple[str, str]]:
+def describe_machines(table: RankingTable) -> list[tuple[str, str]]:
     """Return the label "hardware" with a line for each machine of a table."""
     runs = [run for line in table.lines for run in line.cell.runs]
     return [("hardware", "\n".join(describe_runs(runs)))]

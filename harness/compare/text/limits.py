@@ -5,8 +5,8 @@ A series is the cells that differ only in the swept setting. Its `lines` map eac
 
 from collections.abc import Iterator
 
-from harness.compare.ranking.lines import EPOCH, STEP, TARGET, Line
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.lines import EPOCH, STEP, TARGET, RankedLine
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.ranking.sweeps import Series, Sweep, find_sweeps
 from harness.compare.reading.settings import WORKERS
 from harness.compare.text.losses import NOTABLE, explain_loss, explain_scaling
@@ -19,7 +19,7 @@ EXPLAINED = 5  # the rivals of the best series get a sentence each only if there
 LISTED = 4  # the most numbers of workers that a sentence lists
 
 
-def find_main_sweep(table: Table, kind: str) -> Sweep | None:
+def find_main_sweep(table: RankingTable, kind: str) -> Sweep | None:
     """Return the sweep over the numeric setting with the most values on one clock; None if it varies no number."""
     for sweep in find_sweeps(table):
         lengths = [len(series.lines) for series in sweep.series if series.kind == kind]  # their numbers of values
@@ -30,7 +30,7 @@ def find_main_sweep(table: Table, kind: str) -> Sweep | None:
     return None
 
 
-def describe_limits(table: Table, kind: str) -> list[str]:
+def describe_limits(table: RankingTable, kind: str) -> list[str]:
     """Return what limits a clock's best series. In a sweep over workers, also say where each rival stops scaling."""
     if table.key not in (TARGET, EPOCH, STEP):  # the table times users' scripts or communication primitives
         return []
@@ -66,7 +66,7 @@ class _Limits:
         self._key = contest.key
         self._stopped = stopped
 
-    def describe_ends(self, series: Series, best: Line) -> Iterator[str]:
+    def describe_ends(self, series: Series, best: RankedLine) -> Iterator[str]:
         """Yield why the smallest and the largest swept value do worse than the `best` cell, and what limits `best`."""
         lines = list(series.lines.values())
         for end in (lines[0], lines[-1]):
@@ -117,17 +117,17 @@ class _Limits:
             return f"{series.subject} still gains at {place}, where it {reason}."
         return f"{series.subject} stops scaling at {place}: at {next_count} it {reason}."
 
-    def _has_result(self, line: Line) -> bool:
+    def _has_result(self, line: RankedLine) -> bool:
         return bool(collect_times(line, self._key).by_seed)
 
-    def _state_reason(self, series: Series, line: Line, reason: str) -> Iterator[str]:
+    def _state_reason(self, series: Series, line: RankedLine, reason: str) -> Iterator[str]:
         """Yield a sentence on one cell, whose predicate is `reason`, such as "blows up"; nothing if that is ""."""
         if reason and series.is_constant:  # the series has no value of the swept setting
             yield f"{series.subject} {reason}."
         elif reason:
             yield f"At {self._sweep.describe_value(self._sweep.get_value(line))}, {series.subject} {reason}."
 
-    def _describe_failure(self, line: Line) -> str:
+    def _describe_failure(self, line: RankedLine) -> str:
         if line.cell.has_blown_up:
             return "blows up"
         if id(line.cell) in self._stopped or not line.failed_share:

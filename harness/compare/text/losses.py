@@ -10,7 +10,7 @@ from statistics import fmean
 from typing import NamedTuple
 
 from harness.compare.grouping.quantities import quantity, value
-from harness.compare.ranking.lines import Line
+from harness.compare.ranking.lines import RankedLine
 from harness.compare.text.partners import workers
 from harness.compare.text.sentences import factor
 lazy from harness.compare.ranking.laws import amdahl  # imports NumPy, which most comparisons do not need
@@ -38,7 +38,7 @@ class _Pace(NamedTuple):
     computing: float
 
 
-def explain_scaling(lines: Sequence[Line]) -> str:
+def explain_scaling(lines: Sequence[RankedLine]) -> str:
     """Return why the last of `lines`, which ascend in workers, is below the ideal speedup; "" if that is unknown.
 
     The cell is compared with its baseline, or without one with the first cell.
@@ -66,7 +66,7 @@ def explain_scaling(lines: Sequence[Line]) -> str:
     return reason + _describe_law(lines)
 
 
-def explain_loss(line: Line, best: Line, place: str) -> str:
+def explain_loss(line: RankedLine, best: RankedLine, place: str) -> str:
     """Return why a cell is slower than the best one, whose swept value is `place` in words; "" if that is unknown."""
     pace = _measure_pace(line)
     best_pace = _measure_pace(best)
@@ -75,7 +75,7 @@ def explain_loss(line: Line, best: Line, place: str) -> str:
     return _explain_gap(line, pace, best_pace, f"at {place}", least=1.0)
 
 
-def _explain_gap(line: Line, pace: _Pace, reference_pace: _Pace, reference: str, least: float = NOTABLE) -> str:
+def _explain_gap(line: RankedLine, pace: _Pace, reference_pace: _Pace, reference: str, least: float = NOTABLE) -> str:
     """Name the largest loss against a reference, and the next if it is large too; "" if none exceeds `least`."""
     samples_loss = reference_pace.efficiency / pace.efficiency
     waiting_loss = reference_pace.computing / pace.computing
@@ -103,7 +103,7 @@ def _explain_gap(line: Line, pace: _Pace, reference_pace: _Pace, reference: str,
     return reason
 
 
-def _describe_waits(line: Line) -> str:
+def _describe_waits(line: RankedLine) -> str:
     """Return how a cell's workers spend most of the time in which they do not compute."""
     largest, second = sorted(_WAITS, key=lambda name: -line.shares.get(name, 0.0))[:2]
     waits = f"spends {line.shares.get(largest, 0.0):.0%} of its workers' time {_WAITS[largest]}"
@@ -115,7 +115,7 @@ def _describe_waits(line: Line) -> str:
     return waits
 
 
-def _has_rate_of_baseline(line: Line) -> bool:
+def _has_rate_of_baseline(line: RankedLine) -> bool:
     run = line.cell.first_run
     if run.baseline is None:
         return False
@@ -124,7 +124,7 @@ def _has_rate_of_baseline(line: Line) -> bool:
     return rate is not None and rate == baseline_rate
 
 
-def _measure_pace(line: Line) -> _Pace | None:
+def _measure_pace(line: RankedLine) -> _Pace | None:
     rate = quantity(line.cell, partial(value, key="perf/samples_per_s"))
     if rate is None:
         return None
@@ -136,11 +136,11 @@ def _measure_pace(line: Line) -> _Pace | None:
     return _Pace(rate.value / line.cell.num_workers, efficiency, _get_computing_share(line))
 
 
-def _get_computing_share(line: Line) -> float:
+def _get_computing_share(line: RankedLine) -> float:
     return max(line.shares.get("compute", 1.0), 1e-9)  # never 0, since `_explain_gap` divides by it
 
 
-def _describe_law(lines: Sequence[Line]) -> str:
+def _describe_law(lines: Sequence[RankedLine]) -> str:
     """Return a clause with the limit that Amdahl's law sets to the throughput, if the law fits; else ""."""
     rate_by_workers = {}
     for line in lines:

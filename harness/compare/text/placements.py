@@ -3,12 +3,12 @@
 import math
 from collections.abc import Iterator
 
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.reading.run import ComparedRun
 from harness.compare.text.simulator import list_true_twins
 
 
-def describe_placements(table: Table) -> Iterator[tuple[str, str]]:
+def describe_placements(table: RankingTable) -> Iterator[tuple[str, str]]:
     """Yield a labelled sentence for each way in which the twins of a table differ, with the settings that mend it."""
     sentences = []
     for row in list_true_twins(table):

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 
 from harness.compare.grouping.design import Design, order_value
 from harness.compare.ranking.best_baseline import TUNED
-from harness.compare.ranking.lines import Line
+from harness.compare.ranking.lines import RankedLine
 from harness.compare.reading.run import ComparedRun
 from harness.compare.text.doubts import FEW_SEEDS, MINOR, MISSED_TARGET, UNFAIR_RATE, WRONG_TIME, Doubt
 from harness.compare.text.sentences import blank_details, counted, join_words
@@ -25,9 +25,9 @@ OF_BUSY_MACHINE = ("disturbed", "disturbed_baseline", "speed_change", "doubt")  
 LISTED = 3  # the most values of a setting by which rows are named
 
 
-def describe_run_caveats(lines: Sequence[Line]) -> Iterator[Doubt]:
+def describe_run_caveats(lines: Sequence[RankedLine]) -> Iterator[Doubt]:
     """Yield a doubt for each caveat. If several rows have the same one, the first row's is quoted."""
-    groups: dict[tuple[str, str], list[tuple[Line, Caveat]]] = {}
+    groups: dict[tuple[str, str], list[tuple[RankedLine, Caveat]]] = {}
     for line in lines:
         for caveat in line.caveats:
             groups.setdefault(identify_caveat(caveat), []).append((line, caveat))
@@ -67,7 +67,7 @@ def _list_baseline_overrides(runs: Sequence[ComparedRun], caveat: Caveat) -> lis
     return [] if is_tuned else re.findall(r"baseline=\w+", caveat.fix)
 
 
-def _name_rows(affected: Sequence[Line], lines: Sequence[Line], design: Design) -> str:
+def _name_rows(affected: Sequence[RankedLine], lines: Sequence[RankedLine], design: Design) -> str:
     """Return words such as "2 real rows of gossip with 4 workers", which say what sets some rows apart."""
     if len(lines) > 1 and len(affected) == len(lines):
         return "all rows"

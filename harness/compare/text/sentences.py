@@ -5,8 +5,8 @@ from collections.abc import Iterator, Sequence
 
 from harness.compare.grouping.quantities import quantity, tokens_per_s
 from harness.compare.grouping.statistics import Interval
-from harness.compare.ranking.lines import Line
-from harness.compare.ranking.rows import Row, Table
+from harness.compare.ranking.lines import RankedLine
+from harness.compare.ranking.rows import RankingTable, Row
 from harness.compare.text.partners import described, name_algorithm, name_hardware, workers
 from harness.compare.verdict.decisions import Choice, Winner
 from harness.compare.verdict.duels import is_baseline_gone, judge_lines, judge_stopped_baseline
@@ -103,14 +103,14 @@ def blank_details(warning: str) -> str:
     return re.sub(r"(?<![\w.])\d[\d,]*(\.\d+)?(e[+-]?\d+)?|\b(twinclock|python) .*", "#", warning)
 
 
-def describe_time(line: Line) -> str:
+def describe_time(line: RankedLine) -> str:
     """Return the time by which a cell is ranked, with its clock."""
     assert line.time is not None
     duration = seconds(line.time.value, dict(line.cell.first_run.summary))
     return f"about {duration}" if line.is_rough else duration
 
 
-def describe_rate(line: Line, unit: str) -> str:
+def describe_rate(line: RankedLine, unit: str) -> str:
     """Return a cell's tokens or `unit` per second, with its clock."""
     tokens = quantity(line.cell, tokens_per_s)
     rate = f"{written(tokens.value)} tokens" if tokens else f"{written(line.rate or 0.0)} {unit}"
@@ -121,7 +121,7 @@ def describe_rate(line: Line, unit: str) -> str:
     return phrase
 
 
-def describe_unranked_baseline(line: Line) -> str:
+def describe_unranked_baseline(line: RankedLine) -> str:
     """Return why the baseline of a cell has no time to the target, as a predicate such as "stalled"."""
     if is_baseline_gone(line):
         return "has no stored curve"
@@ -151,7 +151,7 @@ def lead_phrase(won: Winner) -> str:
     return f"undecided against {runner_up}, since these runs do not confirm a lead of {ratio} ({basis})"
 
 
-def doubt_predictions(leader: Line, runner_up: Line, lead: float) -> str:
+def doubt_predictions(leader: RankedLine, runner_up: RankedLine, lead: float) -> str:
     """Return a warning clause if the errors of predicted step times could undo a lead; else ""."""
     first = leader.cell.first_run.summary
     second = runner_up.cell.first_run.summary
@@ -193,7 +193,7 @@ def describe_longer_run(race: Undecided) -> tuple[str, str]:
     return repetition, ""
 
 
-def rough_sentence(table: Table) -> str:
+def rough_sentence(table: RankingTable) -> str:
     """Return a note on times to the target that are rough, as they lie between distant evaluations; "" if none are."""
     rough = [line for line in table.lines if line.is_rough]
     with_rough_baseline = [line for line in table.lines if line.has_rough_speedup and not line.is_rough]
@@ -214,7 +214,7 @@ def rough_sentence(table: Table) -> str:
     )
 
 
-def name_marks(line: Line, number: str) -> list[str]:
+def name_marks(line: RankedLine, number: str) -> list[str]:
     """Return words such as "doubtful" for the caveats on one number of a cell. `number` is `TIME` or `SPEEDUP`."""
     return [{"!": "disturbed", "?": "doubtful"}[mark] for mark in line.mark(number)]
 

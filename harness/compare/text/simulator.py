@@ -7,7 +7,7 @@ from statistics import median
 from harness.compare.grouping.machines import ANOTHER, choose_true_twin, is_another_machine, name_true_twin
 from harness.compare.ranking.errors import BADLY_MEASURED, SPEEDUP_NAMES, WHOLLY_MEASURED, Error, predicted
 from harness.compare.ranking.lines import RANKED_BY
-from harness.compare.ranking.rows import Row, Table
+from harness.compare.ranking.rows import RankingTable, Row
 from harness.compare.text.partners import name_algorithm
 from harness.compare.verdict.decisions import Choice, choices
 from harness.compare.verdict.repeating import repeat_with_twin
@@ -18,13 +18,13 @@ _ONE_WORKER = "a twin with one worker only repeats the time that it has measured
 _BAD_MEASUREMENT = "a twin could not measure this machine reliably, so read its warning and repeat that run"
 
 
-def judge_simulator(table: Table) -> str:
+def judge_simulator(table: RankingTable) -> str:
     """Return the sentence on the simulator with which a comparison begins; "" if no run is simulated."""
     clauses = [_describe_accuracy(table), _describe_speedups(table), _describe_choices(table)]
     return "; ".join(filter(None, clauses))
 
 
-def describe_order(table: Table) -> str:
+def describe_order(table: RankingTable) -> str:
     """Return whether both clocks put the methods in the same order; "" if no two methods can be compared."""
     all_choices = choices(table)  # one for each condition under which methods ran on both clocks
     if not all_choices:
@@ -43,7 +43,7 @@ def describe_order(table: Table) -> str:
     return f"The simulator gives the same {order}"
 
 
-def describe_typical_error(table: Table) -> str:
+def describe_typical_error(table: RankingTable) -> str:
     """Return how far the twins' speedups are off, or else their times, or why that is unknown."""
     errors = _list_main_errors(table, list_true_twins(table))  # a true twin models the machine of its real run
     quantity = SPEEDUP_NAMES[table.checked_speedup] if list_speedup_errors(table) else "time"
@@ -55,7 +55,7 @@ def describe_typical_error(table: Table) -> str:
     return f"The simulated {quantity}s are off by {typical} in the median"
 
 
-def needs_calibration(table: Table) -> bool:
+def needs_calibration(table: RankingTable) -> bool:
     """Return whether at least half of the twins are far off.
 
     Only twins that have timed their step count, since the others do not use the stored calibration.
@@ -66,7 +66,7 @@ def needs_calibration(table: Table) -> bool:
     return bool(errors) and 2 * num_far >= len(errors)
 
 
-def _list_main_errors(table: Table, twins: Sequence[Row]) -> list[Error]:
+def _list_main_errors(table: RankingTable, twins: Sequence[Row]) -> list[Error]:
     """Return the errors of some twins in their speedups, or in their times if the table has no error of a speedup."""
     if list_speedup_errors(table):
         errors = [row.errors.get(table.checked_speedup) for row in twins]
@@ -75,18 +75,18 @@ def _list_main_errors(table: Table, twins: Sequence[Row]) -> list[Error]:
     return list(filter(None, errors))
 
 
-def list_true_twins(table: Table) -> list[Row]:
+def list_true_twins(table: RankingTable) -> list[Row]:
     """Return the rows whose simulated cell models the machine of their real cell."""
     return [row for row in table.rows if row.real and row.simulated and not row.is_another_machine]
 
 
-def list_speedup_errors(table: Table) -> list[Error]:
+def list_speedup_errors(table: RankingTable) -> list[Error]:
     """Return the errors of the true twins in `checked_speedup`, the first kind of speedup in which any has one."""
     name = table.checked_speedup
     return [row.errors[name] for row in list_true_twins(table) if name in row.errors]
 
 
-def describe_other_machines(table: Table) -> str:
+def describe_other_machines(table: RankingTable) -> str:
     """Return which simulated machines are not those of the real runs; "" if all are.
 
     A simulated run without a real partner, such as one with more workers, counts only if the table has no true twins.
@@ -103,7 +103,7 @@ def describe_other_machines(table: Table) -> str:
     return f"{machines[0]} is a model of {ANOTHER}" if machines else ""
 
 
-def advise_on_other_machines(table: Table) -> str:
+def advise_on_other_machines(table: RankingTable) -> str:
     """Return which machines are not the real ones. If the table has no true twins, also say how to run them."""
     other_machines = describe_other_machines(table)
     if not other_machines or list_true_twins(table):
@@ -115,7 +115,7 @@ def advise_on_other_machines(table: Table) -> str:
     return f"{sentence}: {command}" if command else sentence
 
 
-def _describe_accuracy(table: Table) -> str:
+def _describe_accuracy(table: RankingTable) -> str:
     """Return the verdict on the simulator's error in the ranked time, or else in the time per epoch."""
     rows = list_true_twins(table)
     if not rows and describe_other_machines(table):
@@ -142,7 +142,7 @@ def _explain_unchecked(rows: Sequence[Row]) -> str:
     return "; ".join(reasons) or "no simulated run has an undisturbed real twin to compare times with"
 
 
-def _describe_speedups(table: Table) -> str:
+def _describe_speedups(table: RankingTable) -> str:
     """Return the verdict on the simulator's error in the speedups; "" if no twins have any."""
     errors = list_speedup_errors(table)
     return _summarize_errors(errors, SPEEDUP_NAMES[table.checked_speedup]) if errors else ""
@@ -175,7 +175,7 @@ def _count_verdicts(verdicts: Sequence[str]) -> str:
     return ", ".join(phrases)
 
 
-def _describe_choices(table: Table) -> str:
+def _describe_choices(table: RankingTable) -> str:
     """Return whether the simulator picks the method that wins in real runs; "" if it has no choice to make."""
     all_choices = choices(table)
     if not all_choices:

@@ -16,7 +16,7 @@ from rich.text import Text
 from harness.compare.grouping.machines import ANOTHER
 from harness.compare.grouping.quantities import quantity, tokens_per_s
 from harness.compare.ranking.lines import RANKED_BY, TARGET
-from harness.compare.ranking.rows import Table, tables
+from harness.compare.ranking.rows import RankingTable, tables
 from harness.compare.reading.labels import format_label
 from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.runs import Skipped
@@ -79,14 +79,14 @@ def show_omissions(runs: Sequence[ComparedRun], skipped: Sequence[Skipped], cons
         _print_sentence(console, f"skipped {folder.directory}: {folder.reason}")
 
 
-def title(table: Table) -> str:
+def title(table: RankingTable) -> str:
     """Return a table's title: its problem, the quantity by which it is ranked, and why if its runs had no target."""
     text = f"{format_label(table.problem)}: {_name_ranked_quantity(table)}"
     reason = table.first_run.target_reason
     return f"{text} ({reason})" if reason else text
 
 
-def _name_ranked_quantity(table: Table) -> str:
+def _name_ranked_quantity(table: RankingTable) -> str:
     if table.key == TARGET:
         return f"time until {table.target}"
     if not table.unit:
@@ -96,14 +96,14 @@ def _name_ranked_quantity(table: Table) -> str:
     return f"{table.unit} a second"
 
 
-def parts(table: Table, joins_twins: bool = False) -> Iterator[tuple[str, Grid]]:
+def parts(table: RankingTable, joins_twins: bool = False) -> Iterator[tuple[str, Grid]]:
     """Yield the grids of a table with their headings: first the ranking, and then the simulator's errors."""
     heading = f"ranking of {format_label(table.problem)}" if table.key else "time of each primitive"
     yield heading, lay_out_ranking(table, joins_twins)
     yield from lay_out_simulator(table)
 
 
-def lay_out_simulator(table: Table) -> Iterator[tuple[str, Grid]]:
+def lay_out_simulator(table: RankingTable) -> Iterator[tuple[str, Grid]]:
     """Yield the grids of the simulator's errors with their headings."""
     twins = [row for row in table.rows if not row.is_another_machine]
     other_machines = [row for row in table.rows if row.is_another_machine]
@@ -114,7 +114,7 @@ def lay_out_simulator(table: Table) -> Iterator[tuple[str, Grid]]:
             yield f"the {word} of the time per {table.period} by the workers' activity", lay_out_causes(rows, word)
 
 
-def lay_out_winners(table: Table) -> Grid | None:
+def lay_out_winners(table: RankingTable) -> Grid | None:
     """Return the map of winners in columns; None if the table has none."""
     winners = map_winners(table)
     if winners is None:
@@ -132,7 +132,7 @@ def lay_out_winners(table: Table) -> Grid | None:
     return grid
 
 
-def conclusions(table: Table) -> Iterator[str]:
+def conclusions(table: RankingTable) -> Iterator[str]:
     """Yield the notes below a table: the simulator's choices, and the runs that could not be compared."""
     for kind in KINDS:
         urgent = {id(race.line.cell) for _, race in list_urgent_races(table, kind)}  # these are among the doubts
@@ -151,7 +151,7 @@ def conclusions(table: Table) -> Iterator[str]:
             yield f"disturbed, and replaced by a repetition: {run.directory}"
 
 
-def _show_answer(table: Table, console: Console) -> None:
+def _show_answer(table: RankingTable, console: Console) -> None:
     print_heading(console, title(table))
     show_labelled(headlines(table), console)
     winners = lay_out_winners(table)
@@ -167,7 +167,7 @@ def show_labelled(sentences: Iterable[tuple[str, str]], console: Console) -> Non
         console.print(Text.assemble((f"{label}:", "bold"), f" {indented}"), soft_wrap=True)
 
 
-def _show_table(table: Table, console: Console) -> None:
+def _show_table(table: RankingTable, console: Console) -> None:
     """Print the ranking (part 0) with its caveats, the tables of errors, cut to the console's width, and the notes."""
     for number, (heading, grid) in enumerate(parts(table)):
         print_heading(console, heading)

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from harness.compare.grouping.design import order_value
-from harness.compare.ranking.lines import Line
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.lines import RankedLine
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.text.sentences import describe_ratio
 from harness.compare.verdict.contests import KINDS, Contest, list_map_contests
 from harness.compare.verdict.duels import THROUGHPUT
@@ -34,7 +34,7 @@ class WinnerMap:
         return list(dict.fromkeys(row for row, _ in self.contests))
 
 
-def map_winners(table: Table) -> WinnerMap | None:
+def map_winners(table: RankingTable) -> WinnerMap | None:
     """Return the map of `table.family`, or else of the table; None unless methods compete under several conditions."""
     for source in filter(None, (table.family, table)):  # a family joins the tables of a sweep over a problem's setting
         contests = [contest for kind in KINDS for contest in list_map_contests(source, kind)]
@@ -74,7 +74,7 @@ def _describe_lead(contest: Contest) -> str:
     return f"{words} in throughput" if contest.key == THROUGHPUT else words
 
 
-def _name_competitor(contest: Contest, line: Line | None) -> str:
+def _name_competitor(contest: Contest, line: RankedLine | None) -> str:
     return contest.design.name_method(line.cell) if line else BASELINE
 
 

@@ -1,8 +1,8 @@
 """Holds a contest of the methods under each condition. Methods never compete across conditions or across clocks.
 
-A cell is the runs that differ only in their seed, and a `Line` has its results. Only cells in which every run held the
-target can win. If there is no such cell on a clock, throughput decides. The sequential baseline competes too. It is no
-cell, so it counts only in a contest's `result`.
+A cell is the runs that differ only in their seed, and a `RankedLine` has its results. Only cells in which every run
+held the target can win. If there is no such cell on a clock, throughput decides. The sequential baseline competes too.
+It is no cell, so it counts only in a contest's `result`.
 """
 
 from collections.abc import Sequence
@@ -13,8 +13,8 @@ from typing import Any
 from harness.compare.grouping.design import Design
 from harness.compare.grouping.statistics import geometric_mean
 from harness.compare.ranking.chosen_target import learn_differently
-from harness.compare.ranking.lines import EPOCH, TARGET, Line
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.lines import EPOCH, TARGET, RankedLine
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.verdict.duels import (
     THROUGHPUT,
     collect_times,
@@ -42,13 +42,13 @@ class Contest:
     """
 
     condition: dict[str, Any]
-    lines: Sequence[Line]
+    lines: Sequence[RankedLine]
     key: str
     design: Design
     joins_variants: bool = True
 
     @cached_property
-    def finishers(self) -> list[Line]:
+    def finishers(self) -> list[RankedLine]:
         """The cells that have a result, the fastest first. There are none if a run has begun at its target."""
         if self.key == TARGET and any(0 in line.cell.values(TARGET) for line in self.lines):
             return []
@@ -65,24 +65,24 @@ class Contest:
         return lines
 
     @cached_property
-    def standing(self) -> list[Line]:
+    def standing(self) -> list[RankedLine]:
         """All cells in the order of their ranks, but with the leader first unless throughput decides."""
         if self.leader is None or self.key == THROUGHPUT:
             return list(self.lines)
         return sorted(self.lines, key=lambda line: line is not self.leader)
 
     @property
-    def leader(self) -> Line | None:
+    def leader(self) -> RankedLine | None:
         """The fastest cell, which need not beat the others; None if no cell has a result."""
         return self.finishers[0] if self.finishers else None
 
     @cached_property
-    def tied(self) -> list[Line]:
+    def tied(self) -> list[RankedLine]:
         """The other cells with a result that the leader does not beat, whether they tie or are undecided."""
         return [line for line in self.finishers[1:] if not self.judge_against(line).wins]
 
     @cached_property
-    def unlike_rivals(self) -> list[Line]:
+    def unlike_rivals(self) -> list[RankedLine]:
         """In a table that could not choose a target, the other methods that end with another loss than the leader."""
         if self.key != EPOCH or self.leader is None or not self.leader.cell.first_run.target_reason:
             return []
@@ -109,7 +109,7 @@ class Contest:
         return option if has_other_algorithms and are_tied_variants else ""
 
     @cached_property
-    def runner_up(self) -> Line | None:
+    def runner_up(self) -> RankedLine | None:
         """The fastest cell that is no part of the winner; None if no other cell has a result."""
         for line in self.finishers[1:]:
             if not (self.winner and self.tied and line.cell.option == self.winner):
@@ -142,18 +142,18 @@ class Contest:
             duels.append(Duel(None, against_baseline))
         return ContestResult(self.leader, duels, is_contested=bool(duels) or len(self.lines) > 1)
 
-    def judge_against(self, line: Line) -> Verdict:
+    def judge_against(self, line: RankedLine) -> Verdict:
         """Decide whether the leader beats one of the `finishers`."""
         verdict = judge_lines(self.finishers[0], line, self.key)
         if any(line is rival for rival in self.unlike_rivals):
             return replace(verdict, outcome=UNDECIDED, seeds_needed=0)
         return verdict
 
-    def has_stopped(self, line: Line) -> bool:
+    def has_stopped(self, line: RankedLine) -> bool:
         """Return whether a cell stopped too early to have lost."""
         return any(line.cell is race.line.cell for race in self.races)
 
-    def _list_duels_of_baseline(self, leader: Line) -> list[Duel]:
+    def _list_duels_of_baseline(self, leader: RankedLine) -> list[Duel]:
         """Return the baseline's duels, for a contest in which it is faster than the fastest cell, `leader`."""
         duels = []
         for line in self.finishers:
@@ -166,14 +166,14 @@ class Contest:
         return duels
 
 
-def _has_lost_to_baseline(line: Line) -> bool:
+def _has_lost_to_baseline(line: RankedLine) -> bool:
     """Return whether a cell did not hold the target, although its baseline did so in the time that the cell had."""
     baseline_s = find_baseline_time(line) if line.key == TARGET and line.failed_share else 0.0
     return baseline_s > 0 and (line.cell.has_blown_up or bool(line.lost) or line.reach.time_s >= baseline_s)
 
 
 @lru_cache(4)  # the conclusion, the ranking and the figures of a table all ask for them
-def hold_contests(table: Table, kind: str) -> list[Contest]:
+def hold_contests(table: RankingTable, kind: str) -> list[Contest]:
     """Return a contest for each condition on one clock, "real" or "simulated", in ascending order of the conditions."""
     lines = {id(line.cell): line for line in table.on(kind)}
     if not table.key or not lines:
@@ -188,7 +188,7 @@ def hold_contests(table: Table, kind: str) -> list[Contest]:
     return contests
 
 
-def list_map_contests(table: Table, kind: str) -> list[Contest]:
+def list_map_contests(table: RankingTable, kind: str) -> list[Contest]:
     """Return the contests for a map of winners, which needs several methods under two or more conditions; else [].
 
     The map also has the conditions under which a single method meets the baseline.
@@ -199,7 +199,7 @@ def list_map_contests(table: Table, kind: str) -> list[Contest]:
     return [contest for contest in contests if len(contest.lines) > 1 or contest.result.outcome]
 
 
-def hold_main_contest(table: Table, kind: str) -> Contest | None:
+def hold_main_contest(table: RankingTable, kind: str) -> Contest | None:
     """Return the contest of a clock's fastest cell; None if the clock has no cell.
 
     Its rivals are the other methods under its condition. Unless the table has a map of winners, the same method under
@@ -222,12 +222,12 @@ def hold_main_contest(table: Table, kind: str) -> Contest | None:
     return Contest(best_contest.condition, competitors, key, design, joins_variants=False)
 
 
-def list_reported_contests(table: Table, kind: str) -> list[Contest]:
+def list_reported_contests(table: RankingTable, kind: str) -> list[Contest]:
     """Return the contests that the conclusion of a clock is about: those of its map, or else its main contest."""
     return list_map_contests(table, kind) or list(filter(None, [hold_main_contest(table, kind)]))
 
 
-def list_races(table: Table, kind: str) -> list[Undecided]:
+def list_races(table: RankingTable, kind: str) -> list[Undecided]:
     """Return the cells of a clock that stopped too early to have lost their contest."""
     races: dict[int, Undecided] = {}
     for contest in list_reported_contests(table, kind):

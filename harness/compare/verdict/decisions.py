@@ -7,8 +7,8 @@ from itertools import combinations
 from typing import NamedTuple
 
 from harness.compare.grouping.statistics import Interval, kendall
-from harness.compare.ranking.lines import TARGET, Line
-from harness.compare.ranking.rows import Row, Table
+from harness.compare.ranking.lines import TARGET, RankedLine
+from harness.compare.ranking.rows import RankingTable, Row
 from harness.compare.verdict.contests import hold_main_contest
 from harness.compare.verdict.duels import judge_lines, judge_speedup
 from harness.compare.verdict.judge import LOST, TIED, UNDECIDED, Verdict
@@ -25,8 +25,8 @@ class Winner:
         verdict: the judge's verdict on `first` against `second`, from which `lead` is taken.
     """
 
-    first: Line
-    second: Line
+    first: RankedLine
+    second: RankedLine
     lead: Interval | None
     verdict: Verdict | None = field(default=None, kw_only=True)
 
@@ -110,7 +110,7 @@ class Choice:
         return judge_lines(self.best.first_line, self.chosen.first_line).outcome
 
 
-def winner(table: Table, clock: str) -> Winner | None:
+def winner(table: RankingTable, clock: str) -> Winner | None:
     """Return the fastest cell of a clock, "real" or "simulated", with its nearest rival in `hold_main_contest`.
 
     The nearest rival is the fastest cell against which the lead is undecided, or else the second fastest cell.
@@ -130,10 +130,12 @@ def winner(table: Table, clock: str) -> Winner | None:
     return Winner(reached[0], second, verdict.lead if verdict else None, verdict=verdict)
 
 
-def find_faster_baseline(table: Table, clock: str) -> Winner | None:
+def find_faster_baseline(table: RankingTable, clock: str) -> Winner | None:
     """Return a clock's sequential baseline as the winner, if the first row is slower or has lost the target."""
     first = table.on(clock)[0]
-    baselines = [Line(baseline.cell, TARGET) for baseline in table.baselines if baseline.serves(first.cell.first_run)]
+    baselines = [
+        RankedLine(baseline.cell, TARGET) for baseline in table.baselines if baseline.serves(first.cell.first_run)
+    ]
     if table.key != TARGET or not baselines:
         return None
     baseline = baselines[0]
@@ -152,7 +154,7 @@ def find_faster_baseline(table: Table, clock: str) -> Winner | None:
     return Winner(baseline, first, lead, verdict=verdict) if is_faster or first.lost else None
 
 
-def choices(table: Table) -> list[Choice]:
+def choices(table: RankingTable) -> list[Choice]:
     """Compare the simulator's order of the methods with the real one, under each condition."""
     if not table.key:  # the table times communication primitives
         return []
@@ -187,7 +189,7 @@ def _compare_orders(rows: Sequence[Row]) -> Choice | None:
     return Choice(rows, correlation, rows[simulated_best], rows[real_best], regret)
 
 
-def _judge_times(first: Line, second: Line) -> Verdict | None:
+def _judge_times(first: RankedLine, second: RankedLine) -> Verdict | None:
     """Return the verdict on `first` against `second`; None if either has no time above 0, and so gives no ratio."""
     if not any(first.cell.values(first.key)) or not any(second.cell.values(second.key)):
         return None

@@ -9,7 +9,7 @@ from harness.compare.grouping.quantities import by_seed, value
 from harness.compare.grouping.statistics import geometric_mean
 from harness.compare.ranking.baselines import BASELINE_GONE
 from harness.compare.ranking.best_baseline import LIMIT
-from harness.compare.ranking.lines import SPEEDUPS, TARGET, Line
+from harness.compare.ranking.lines import SPEEDUPS, TARGET, RankedLine
 from harness.compare.reading.run import ComparedRun
 from harness.compare.verdict.judge import LOST, UNDECIDED, Times, Verdict, judge
 from harness.compare.verdict.undecided import has_stopped_before
@@ -22,13 +22,13 @@ from harness.target import is_rough
 THROUGHPUT = "perf/samples_per_s"
 
 
-def judge_lines(first: Line, second: Line, key: str = "") -> Verdict:
+def judge_lines(first: RankedLine, second: RankedLine, key: str = "") -> Verdict:
     """Compare a cell with another in a key of `summary.json`, by default in the ranked time."""
     key = key or first.key
     return judge(_read_times(first, key), _read_times(second, key))
 
 
-def judge_speedup(line: Line, key: str = TARGET) -> Verdict | None:
+def judge_speedup(line: RankedLine, key: str = TARGET) -> Verdict | None:
     """Compare a cell with its baseline, to the target or else in throughput, so that the lead is its speedup.
 
     Seeds with which the baseline missed the target are left out. The cell can then win, but is otherwise undecided.
@@ -61,13 +61,13 @@ def judge_speedup(line: Line, key: str = TARGET) -> Verdict | None:
     return verdict
 
 
-def is_slowdown(line: Line) -> bool:
+def is_slowdown(line: RankedLine) -> bool:
     """Return whether sequential training beats a cell to the target."""
     verdict = judge_speedup(line)
     return verdict is not None and verdict.outcome == LOST
 
 
-def find_baseline_time(line: Line) -> float:
+def find_baseline_time(line: RankedLine) -> float:
     """Return the time to the target of a cell's sequential baseline; 0 unless it has held the target with all seeds."""
     if not _has_sequential_baseline(line):
         return 0.0
@@ -75,7 +75,7 @@ def find_baseline_time(line: Line) -> float:
     return geometric_mean([times_s]).value
 
 
-def is_baseline_unranked(line: Line) -> bool:
+def is_baseline_unranked(line: RankedLine) -> bool:
     """Return whether a cell's baseline cannot be ranked: it is gone, or it stopped before the cell reached the target.
 
     A baseline that was only meant to give a throughput, which `LIMIT` in the run's summary says, does not count.
@@ -83,12 +83,12 @@ def is_baseline_unranked(line: Line) -> bool:
     return is_baseline_gone(line) or bool(_list_stopped_baselines(line))
 
 
-def is_baseline_gone(line: Line) -> bool:
+def is_baseline_gone(line: RankedLine) -> bool:
     """Return whether a cell lacks its baseline's curve for the table's target, and has not lost to another baseline."""
     return bool(line.cell.values(BASELINE_GONE)) and not is_slowdown(line)
 
 
-def judge_stopped_baseline(line: Line) -> Trend:
+def judge_stopped_baseline(line: RankedLine) -> Trend:
     """Return how likely more epochs would take a cell's stopped baseline to the target, as the median over seeds."""
     trends = []
     for baseline in _list_stopped_baselines(line):
@@ -99,7 +99,7 @@ def judge_stopped_baseline(line: Line) -> Trend:
     return median_low(trends or [Trend.PROMISING])
 
 
-def _list_stopped_baselines(line: Line) -> list[ComparedRun]:
+def _list_stopped_baselines(line: RankedLine) -> list[ComparedRun]:
     if not _has_sequential_baseline(line):
         return []
     baselines = []
@@ -109,7 +109,7 @@ def _list_stopped_baselines(line: Line) -> list[ComparedRun]:
     return baselines
 
 
-def collect_times(line: Line, key: str) -> Times:
+def collect_times(line: RankedLine, key: str) -> Times:
     """Return a cell's times for a unit of work. It has none if a run blew up, is invalid, or missed the target."""
     if line.cell.has_blown_up or line.is_invalid:
         return Times({})
@@ -118,7 +118,7 @@ def collect_times(line: Line, key: str) -> Times:
     return _read_times(line, key)
 
 
-def _has_sequential_baseline(line: Line) -> bool:
+def _has_sequential_baseline(line: RankedLine) -> bool:
     """Return False if the user has named a parallel run as a cell's baseline."""
     return all(run.baseline is None or run.baseline.num_workers == 1 for run in line.cell.runs)
 
@@ -128,7 +128,7 @@ def _is_baseline_itself(run: ComparedRun) -> bool:
     return run.summary.get(ID) == run.id or run.summary.get("speedup/baseline_name") == run.name
 
 
-def _read_times(line: Line, key: str) -> Times:
+def _read_times(line: RankedLine, key: str) -> Times:
     """Return a cell's times for a unit of work, by seed. A throughput is inverted, so that less is always better."""
     times = {}
     for seed, numbers in by_seed(line.cell, partial(value, key=key)).items():

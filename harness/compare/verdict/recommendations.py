@@ -8,8 +8,8 @@ fastest, the one with the fewest workers is recommended.
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
 
-from harness.compare.ranking.lines import TARGET, Line
-from harness.compare.ranking.rows import Table
+from harness.compare.ranking.lines import TARGET, RankedLine
+from harness.compare.ranking.rows import RankingTable
 from harness.compare.reading.settings import WORKERS
 from harness.compare.verdict.contests import Contest, hold_contests
 from harness.compare.verdict.duels import THROUGHPUT, collect_times, is_baseline_unranked, judge_lines, judge_speedup
@@ -25,7 +25,7 @@ class Recommendation:
     contest: Contest
 
     @cached_property
-    def lines(self) -> list[Line]:
+    def lines(self) -> list[RankedLine]:
         """The cell to use, and then its equals with as many workers, the fastest first; [] if no cell has a result.
 
         They are those that none of the fastest beats, up to the slowest one that beats one worker, if any does. The
@@ -49,7 +49,7 @@ class Recommendation:
         return [gaining[0], *(line for line in front if line is not gaining[0])]
 
     @property
-    def advised(self) -> Line | None:
+    def advised(self) -> RankedLine | None:
         """The cell to use; None unless it beats one worker, or is compared with none."""
         if not self.lines or self.contest.key == THROUGHPUT or self.contest.unlike_rivals:
             return None
@@ -74,12 +74,12 @@ class Recommendation:
             return False
         return any(map(self.beats_baseline, self.lines)) or judge_speedup(best, self.contest.key) is None
 
-    def beats_baseline(self, line: Line) -> bool:
+    def beats_baseline(self, line: RankedLine) -> bool:
         """Return whether a cell of the contest wins against sequential training."""
         verdict = judge_speedup(line, self.contest.key)
         return verdict is not None and verdict.wins
 
-    def _find_fewest_workers(self, front: list[Line]) -> int:
+    def _find_fewest_workers(self, front: list[RankedLine]) -> int:
         """Return the fewest workers among some unbeaten cells, the leader first, that beat one worker.
 
         If none does, the conclusion reports how close the leader has come, so only the cells that tie with it count.
@@ -94,7 +94,7 @@ class Recommendation:
 
 
 @lru_cache(4)  # the conclusion and the doubts of a table both ask for them
-def list_recommendations(table: Table, kind: str) -> list[Recommendation]:
+def list_recommendations(table: RankingTable, kind: str) -> list[Recommendation]:
     """Return a recommendation for each value of the swept settings on one clock, in ascending order of these."""
     contests = hold_contests(table, kind)
     if not contests:
@@ -112,7 +112,7 @@ def list_recommendations(table: Table, kind: str) -> list[Recommendation]:
     return recommendations
 
 
-def _drop_sequential_rows(lines: list[Line], key: str) -> list[Line]:
+def _drop_sequential_rows(lines: list[RankedLine], key: str) -> list[RankedLine]:
     """Leave out the cells with one worker that do not beat the baseline, if a parallel cell has a result.
 
     The baseline competes for them, so that a conclusion says that nothing beats one worker.
@@ -127,7 +127,7 @@ def _drop_sequential_rows(lines: list[Line], key: str) -> list[Line]:
     return kept
 
 
-def find_main_recommendation(table: Table, kind: str) -> Recommendation | None:
+def find_main_recommendation(table: RankingTable, kind: str) -> Recommendation | None:
     """Return the recommendation with a clock's fastest cell; None if no cell has a result.
 
     The times of different problems cannot be compared, so among those the largest speedup decides.

@@ -7,7 +7,7 @@ tied if the other duels are all ties, and otherwise it is undecided.
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from harness.compare.ranking.lines import Line
+from harness.compare.ranking.lines import RankedLine
 from harness.compare.verdict.judge import LOST, UNDECIDED, WON, Verdict, combine_outcomes
 
 
@@ -21,7 +21,7 @@ class Duel:
         is_variant: whether both are the winning algorithm with different settings, so that the duel decides nothing.
     """
 
-    rival: Line | None
+    rival: RankedLine | None
     verdict: Verdict | None
     is_variant: bool = False
 
@@ -43,7 +43,7 @@ class ContestResult:
         is_contested: whether some competitor has a result, and has at least one other to compete with.
     """
 
-    first: Line | None
+    first: RankedLine | None
     duels: Sequence[Duel] = ()
     is_contested: bool = True
 
@@ -84,7 +84,7 @@ class ContestResult:
         deciding_duels = against_others or self.open_duels
         return max((duel.verdict.seeds_needed for duel in deciding_duels if duel.verdict), default=0)
 
-    def rate(self, line: Line) -> str:
+    def rate(self, line: RankedLine) -> str:
         """Return the outcome for one cell of the contest, which may also be `LOST`; "" if there was no contest."""
         if not self.is_contested:
             return ""

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from decimal import ROUND_CEILING, Context
 
 from harness.compare.ranking.best_baseline import is_its_own_measure
-from harness.compare.ranking.lines import EPOCH, TARGET, Line
+from harness.compare.ranking.lines import EPOCH, TARGET, RankedLine
 from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.settings import depends_on_length, training
 from harness.compare.verdict.durations import read_durations_s
@@ -30,8 +30,8 @@ class Undecided:
         stopped_s: the length of the cell's shortest run that stopped too early.
     """
 
-    line: Line
-    leader: Line
+    line: RankedLine
+    leader: RankedLine
     stopped_s: float
 
     @property
@@ -72,7 +72,7 @@ def lift_limits(run: ComparedRun, kept: Collection[str] = ()) -> list[str]:
     return [f"budget.{name}=null" for name in LIMITS if name not in kept and budget.get(name) is not None]
 
 
-def undecided(lines: Sequence[Line]) -> list[Undecided]:
+def undecided(lines: Sequence[RankedLine]) -> list[Undecided]:
     """Return the cells that may yet beat the fastest of some lines on one clock, in the order of their ranks.
 
     A short run does not count if the same training also ran with a budget that is long enough to decide.

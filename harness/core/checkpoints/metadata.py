@@ -42,11 +42,11 @@ def metadata_of(entries: Mapping[Key, ChunkedEntry]) -> bytes:
             index = _Call("MetadataIndex", (name, None if entry.shape is None else list(chunk.offsets)))
             location = _Call("_StorageInfo", (file_name(*chunk.file), chunk.start, chunk.length), "filesystem")
             locations.append((index, location))
-    metadata = _Call("Metadata", (_Pairs(descriptions), _Pairs(paths), _Pairs(locations), None, _VERSION))
+    metadata = _Call("Metadata", (_DictItems(descriptions), _DictItems(paths), _DictItems(locations), None, _VERSION))
     return b"".join([pickle.PROTO, b"\x02", *_generate_opcodes(metadata), pickle.STOP])
 
 
-class _Pairs(NamedTuple):
+class _DictItems(NamedTuple):
     """A dict to pickle, given as its (key, value) pairs."""
 
     items: list[tuple[Any, Any]]
@@ -67,7 +67,7 @@ def _generate_opcodes(value: Any) -> Iterator[bytes]:
         yield pickle.GLOBAL + f"torch.distributed.checkpoint.{value.module}\n{value.name}\n".encode()
         parts = value.arguments
         end = pickle.TUPLE + pickle.REDUCE  # REDUCE calls the class with the tuple of arguments
-    elif isinstance(value, _Pairs):
+    elif isinstance(value, _DictItems):
         parts = tuple(chain.from_iterable(value.items))
         end = pickle.DICT
     elif isinstance(value, list):

@@ -14,12 +14,12 @@ from functools import wraps
 Watcher = Callable[[str], AbstractContextManager[object]]
 
 
-class _Thread(threading.local):
+class _ThreadWatcher(threading.local):
     watcher: Watcher | None = None
     outside: object = None  # during a marked call, what the watcher's context has yielded
 
 
-_thread = _Thread()
+_thread = _ThreadWatcher()
 
 
 def inner_work[**Arguments, Result](function: Callable[Arguments, Result]) -> Callable[Arguments, Result]:

@@ -20,7 +20,7 @@ from harness.problems.fake.stand_ins import sharing_activations, with_one_layer
 from harness.problems.on_meta import on_meta
 
 
-class _Seen(DispatchMode):
+class _NoOpMode(DispatchMode):
     """A dispatch mode that does nothing, entered once as a warm-up.
 
     The first use of a mode takes milliseconds, which would otherwise count in an algorithm's first step.
@@ -72,5 +72,5 @@ def _compute_loss(problem: Problem, model: nn.Module, batch: torch.Tensor, compu
     precision: AbstractContextManager[Any] = nullcontext()
     if compute_dtype in ("bfloat16", "float16") and compute_dtype != problem.dtype:
         precision = torch.autocast(batch.device.type, getattr(torch, compute_dtype))
-    with _Seen(), precision:
+    with _NoOpMode(), precision:
         return problem.loss(model, batch)

@@ -43,13 +43,13 @@ _WHOLE = 2  # a list of batches, or of their passes, has the two halves first an
 def find_terms(problem: Inspected, model: nn.Module, has_values: bool = True) -> LossTerms:
     """Return the terms of a problem's loss, given a new model. Without `has_values`, gradients are not compared."""
     passes = DryRuns(problem, model)
-    dry_run = _DryRun(problem, passes, has_values)
+    dry_run = _HypothesisTester(problem, passes, has_values)
     terms = dry_run.result()
     terms = replace(terms, is_mixed=dry_run.mixes_means_and_sums(terms))
     return replace(terms, takes_rows=passes.takes_rows, unweighted=dry_run.find_unweighted(terms))
 
 
-class _DryRun:
+class _HypothesisTester:
     """Tests hypotheses about the terms of a loss, on one batch and on its halves.
 
     A term is a sum, a mean or a divisor over samples (see `terms.py`), and a hypothesis is a `LossTerms`. It fits if

@@ -64,7 +64,7 @@ class Residual(nn.Module):
         return relu(pad(x[:, :, :: self.stride, :: self.stride], (0, 0, 0, 0, before, behind)) + change)
 
 
-class Head(nn.Module):
+class PoolingHead(nn.Module):
     """Global average pooling, then a linear layer that returns the logits."""
 
     def __init__(self, channels: int, classes: int) -> None:
@@ -112,7 +112,7 @@ class ResNet(ImageClassification):
         model = nn.Sequential(
             nn.Sequential(first, nn.GroupNorm(self.groups, self.channels), nn.ReLU()),
             *(Residual(inputs, outputs, self.groups) for inputs, outputs in sizes),
-            Head(4 * self.channels, self.num_classes),
+            PoolingHead(4 * self.channels, self.num_classes),
         )
         for module in model.modules():
             if isinstance(module, nn.Conv2d):

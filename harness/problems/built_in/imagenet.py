@@ -9,7 +9,7 @@ from torch import nn
 from torch.nn.functional import cross_entropy
 
 from harness.errors import require
-from harness.problems.built_in.convolutional import Head
+from harness.problems.built_in.convolutional import PoolingHead
 from harness.problems.evaluation.classes import AT_ONCE, evenly, measure
 from harness.problems.layered import Layered
 from harness.problems.without_values import check_fake_step
@@ -150,7 +150,7 @@ class BottleneckResNet(SyntheticImageNet):
             for block in range(blocks):
                 model.append(Bottleneck(inputs, width, stride=2 if stage > 0 and block == 0 else 1))
                 inputs = 4 * width
-        return model.append(Head(inputs, self.classes))
+        return model.append(PoolingHead(inputs, self.classes))
 
 
 @dataclass(frozen=True)

@@ -18,7 +18,9 @@ from harness.problems.fake.spending import spend_time
 from harness.rules import Count, Positive
 
 
-class _Pass(torch.autograd.Function):  # spends a layer's simulated time, and gives its weights empty gradients
+class _TimedLayerPass(
+    torch.autograd.Function
+):  # spends a layer's simulated time, and gives its weights empty gradients
     @staticmethod
     @override
     def forward(context: Any, inputs: torch.Tensor, forward_s: float, *weights: torch.Tensor) -> torch.Tensor:
@@ -44,7 +46,7 @@ class _Layer(nn.Module):
 
     @override
     def forward(self, inputs: torch.Tensor) -> torch.Tensor:
-        return _Pass.apply(inputs, len(inputs) * self.sample_s / 3, self.weight, self.bias)
+        return _TimedLayerPass.apply(inputs, len(inputs) * self.sample_s / 3, self.weight, self.bias)
 
 
 @dataclass(frozen=True)

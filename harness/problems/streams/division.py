@@ -29,7 +29,7 @@ _COMPARED = 32  # the number of first samples that are compared
 REPETITIONS = 3  # an unseeded shuffle of a few files often begins with the same one
 
 
-class _DryRun(NamedTuple):
+class _ProbedPart(NamedTuple):
     """A `Part` that has read its first samples, and what its dataset did meanwhile."""
 
     part: Part
@@ -38,7 +38,7 @@ class _DryRun(NamedTuple):
     has_state: bool  # whether it can save its position
     draws: bool  # whether it has drawn from the global generators after its first sample
 
-    def matches(self, other: _DryRun) -> bool:
+    def matches(self, other: _ProbedPart) -> bool:
         return len(self.first) == len(other.first) and all(
             map(Fingerprint.matches, self.first, other.first, strict=True)
         )
@@ -77,7 +77,7 @@ def find_division(source: StreamSource, is_repeatable: bool, workers: int, share
     )
 
 
-def _compare_ways(source: StreamSource, division: Division, dry_run: _DryRun) -> Way:
+def _compare_ways(source: StreamSource, division: Division, dry_run: _ProbedPart) -> Way:
     """Return the first `Division.way` with which the first and the last share begin with different samples."""
     has_library = isinstance(dry_run.part.dataset, SeededWebDataset) or is_of_datasets(dry_run.part.dataset)
     ways: list[Way] = ["rank", "library", "worker_info"] if has_library else ["rank", "worker_info"]
@@ -98,7 +98,7 @@ def _compare_ways(source: StreamSource, division: Division, dry_run: _DryRun) ->
     raise UserError(f"{source.field} does not divide itself, so {effect}: {fix}")
 
 
-def _guess_way(source: StreamSource, division: Division, dry_run: _DryRun) -> Way:
+def _guess_way(source: StreamSource, division: Division, dry_run: _ProbedPart) -> Way:
     """Return `Division.way` for a stream that differs at every reading, by whether it asks for its rank or loader."""
     if isinstance(dry_run.part.dataset, SeededWebDataset):
         return "library"
@@ -120,7 +120,7 @@ def _divides_among_loaders(source: StreamSource, division: Division, is_repeatab
     return first.part.info.gave_id
 
 
-def _choose_resuming(dry_run: _DryRun, is_repeatable: bool) -> Resuming:
+def _choose_resuming(dry_run: _ProbedPart, is_repeatable: bool) -> Resuming:
     dataset = dry_run.part.dataset
     if dry_run.has_state:
         return "state"
@@ -129,7 +129,7 @@ def _choose_resuming(dry_run: _DryRun, is_repeatable: bool) -> Resuming:
     return "pass" if hasattr(dataset, "set_epoch") else "start"
 
 
-def _try_part(source: StreamSource, division: Division, share: int, loader: int) -> _DryRun:
+def _try_part(source: StreamSource, division: Division, share: int, loader: int) -> _ProbedPart:
     """Read the first samples that one loader of one share would get."""
     with _watch_environment() as variables:
         part = Part(source, division, share, loader)
@@ -141,7 +141,9 @@ def _try_part(source: StreamSource, division: Division, share: int, loader: int)
         if samples:
             samples += part.read(_COMPARED - 1).samples
     asks_for_rank = part.group.gave_rank or "RANK" in variables
-    return _DryRun(part, list(map(Fingerprint.of, samples)), asks_for_rank, has_state, part.has_drawn_since(generators))
+    return _ProbedPart(
+        part, list(map(Fingerprint.of, samples)), asks_for_rank, has_state, part.has_drawn_since(generators)
+    )
 
 
 @contextmanager

@@ -7,8 +7,9 @@ is measured over a few steps, as is the run on one worker, which gives only a th
 A baseline that fails or cannot fit in memory is left out, and the run goes on. An algorithm may make no sense on one
 worker, and a fault in the user's model is reported by the run itself.
 
-The two have the roles "baseline" and "alone". For each, `_Search` looks among the baselines that a resumed run has kept
-(`_find_once`), decides what to run (`_find_for_role`), looks for that in the index, and else runs it (`_find_or_run`).
+The two have the roles "baseline" and "alone". For each, `_BaselineSearch` looks among the baselines that a resumed run
+has kept (`_find_once`), decides what to run (`_find_for_role`), looks for that in the index, and else runs it
+(`_find_or_run`).
 """
 
 import math
@@ -84,19 +85,21 @@ def find_references(
     is_run_id = choice not in (*FOUND, "tuned")
     if is_run_id and kept_baselines.get("baseline") is None:
         kept_baselines.keep("baseline", _load_named_baseline(choice, setup, index))
-    return _Search(setup, index, progress, kept_baselines, ended, is_fresh=choice == "fresh", tuned=tuned).find_both()
+    return _BaselineSearch(
+        setup, index, progress, kept_baselines, ended, is_fresh=choice == "fresh", tuned=tuned
+    ).find_both()
 
 
 def find_stored_references(setup: Setup, index: RunIndex, tuned: Setup | None) -> References:
     """Return the baselines of `setup` that the index has, without training any."""
     quiet = Progress(Console(quiet=True))
     is_fresh = setup.settings.baseline == "fresh"
-    search = _Search(setup, index, quiet, KeptBaselines(setup), None, is_fresh, tuned, may_train=False)
+    search = _BaselineSearch(setup, index, quiet, KeptBaselines(setup), None, is_fresh, tuned, may_train=False)
     return search.find_both()
 
 
 @dataclass(frozen=True)
-class _Search:
+class _BaselineSearch:
     """Finds, runs, shortens or leaves out the baselines of one run; see `find_references`.
 
     Args:
@@ -269,7 +272,7 @@ def confirm_references(
         return References(Reference.left_out("the loss of the initial model has changed"), Reference([], {}))
     progress.say("note: the baseline is measured again, since the loss of the initial model has changed")
     emptied = (kept or KeptBaselines(setup)).emptied()
-    return _Search(setup, index, progress, emptied, ended=None, is_fresh=True).find_both()
+    return _BaselineSearch(setup, index, progress, emptied, ended=None, is_fresh=True).find_both()
 
 
 def _explain_refusal(baseline: Setup) -> str:

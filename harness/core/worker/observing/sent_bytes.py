@@ -10,7 +10,7 @@ from harness.core.checkpoints.counts import SENT
 from harness.core.contract.observation import SentNote
 from harness.core.contract.place import Place
 from harness.core.program.program import Program
-from harness.sampling.streaming import Stream
+from harness.sampling.streaming import DataServerClient
 
 
 class SentBytes:
@@ -27,9 +27,9 @@ class SentBytes:
         counted = program.attempt.counted
         self.is_known = program.attempt.start is None or counted is not None
         self._earlier_bytes = 0 if counted is None else counted.totals.get(SENT, 0)  # of all ranks, before the resume
-        self._stream: Stream | None = None  # set once, before the first batch
+        self._stream: DataServerClient | None = None  # set once, before the first batch
 
-    def include_stream(self, stream: Stream) -> None:
+    def include_stream(self, stream: DataServerClient) -> None:
         """Count the rows that this worker requests from its data server as its own bytes."""
         self._stream = stream
 

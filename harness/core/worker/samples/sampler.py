@@ -20,7 +20,7 @@ from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.batch import Samples, move_to_device
 from harness.sampling.order import Order
-from harness.sampling.streaming import Stream, Streamed, serve
+from harness.sampling.streaming import DataServerClient, Streamed, serve
 
 
 class Sampler:
@@ -76,9 +76,9 @@ class Sampler:
             state._runtime[STREAM_SHARE] = open_share(place, program)
         if is_worker or program.data.servers():
             self._indices.order(program.problem.num_samples)  # draw the order before the clock starts
-        self._stream: Stream | None = None  # the connection to this worker's data server
+        self._stream: DataServerClient | None = None  # the connection to this worker's data server
         if is_worker and isinstance(program.data, Streamed):
-            self._stream = Stream(program.data, place.all_ranks())
+            self._stream = DataServerClient(program.data, place.all_ranks())
 
     def epochs(self, problem: Problem, batch_size: int) -> Iterator[tuple[int, Iterator[torch.Tensor]]]:
         """Yield this worker's batches as `worker.batches` does, grouped by epoch: no batch reaches into the next epoch.

@@ -30,7 +30,7 @@ _OWN_LOSS_FIX = (
 )
 
 
-class _Pass(NamedTuple):
+class _LossObservation(NamedTuple):
     """The result of computing the loss of a batch.
 
     Args:
@@ -78,7 +78,7 @@ def try_eval_mode(problem: Problem) -> EvalMode:
     return EvalMode()  # the dry run ran out of memory, so nothing is known against evaluating
 
 
-def _explain_refusal(trained: _Pass, evaluated: _Pass, fix: str) -> str:
+def _explain_refusal(trained: _LossObservation, evaluated: _LossObservation, fix: str) -> str:
     """Return why the pass in eval mode is wrong or has failed, given the pass in train mode; "" if it is sound."""
     if trained.error is not None:  # the mode is not the cause
         return ""
@@ -97,7 +97,7 @@ def _explain_refusal(trained: _Pass, evaluated: _Pass, fix: str) -> str:
         return str(error)
 
 
-def _take_pass(problem: Problem, model: nn.Module) -> _Pass:
+def _take_pass(problem: Problem, model: nn.Module) -> _LossObservation:
     """Compute the loss of the first samples, and record what happens. The model's plain attributes are restored."""
     watcher = _OutputWatcher()
     is_scripted = isinstance(model, torch.jit.ScriptModule)  # such a module takes no hooks
@@ -114,7 +114,7 @@ def _take_pass(problem: Problem, model: nn.Module) -> _Pass:
             raise
         except Exception as raised:  # the user's code may raise anything
             error = raised
-    return _Pass(watcher.form, is_finite, watcher.unpacked_ndims, has_broadcast(warned), error)
+    return _LossObservation(watcher.form, is_finite, watcher.unpacked_ndims, has_broadcast(warned), error)
 
 
 class _OutputWatcher(TorchFunctionMode):

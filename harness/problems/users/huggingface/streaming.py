@@ -58,7 +58,7 @@ def streamed_corpus(problem: CausalLM, train: Stream) -> Corpus:
     elif problem.test_split or holds_out(problem):
         # One window beyond those of the summary shows that a named split has more.
         size = FOR_SUMMARY * problem.evaluated_samples + 1 if problem.test_split else problem.evaluated_samples
-        make = partial(_Packed, problem.without_data(), problem.test_split or problem.split, 0, size)
+        make = partial(_PackedWindows, problem.without_data(), problem.test_split or problem.split, 0, size)
         stream = Stream(make, "problem.dataset", 0, head_samples=size)
         test = Windows(StreamedTokens(stream, context), 0, len(stream))
     else:
@@ -80,7 +80,7 @@ def packed(documents: Iterable[list[int]], context: int) -> Iterator[np.ndarray]
         yield np.array(window)
 
 
-class _Packed:
+class _PackedWindows:
     """The windows `start` .. `stop` - 1 of a split, as an iterable dataset."""
 
     def __init__(self, problem: CausalLM, split: str, start: int, stop: int | None) -> None:
@@ -115,7 +115,7 @@ class _Packed:
         require(self._problem.text_column in texts, "problem.text_column", rule, self._problem.text_column)
 
 
-class _PackedShare(_Packed):
+class _PackedShare(_PackedWindows):
     """The windows of the documents that `datasets` gives to one rank and loader. Other documents are not tokenized.
 
     The first `held_out` windows are the test set. Any reader may meet their documents, and skips them by their text.
@@ -185,7 +185,7 @@ class _PackedShare(_Packed):
 
 
 def _open_stream(problem: CausalLM, split: str, start: int, stop: int | None, length: int | None = None) -> Stream:
-    make = partial(_Packed, problem.without_data(), split, start, stop)
+    make = partial(_PackedWindows, problem.without_data(), split, start, stop)
     make_divided = partial(_PackedShare, problem.without_data(), split, start)
     return Stream(make, "problem.dataset", 0, problem.evaluated_samples, length, make_divided=make_divided)
 

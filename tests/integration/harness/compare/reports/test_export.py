@@ -12,7 +12,7 @@ import pytest
 from studies import write_study
 
 from harness.compare.plots.lines import Line, lines
-from harness.compare.plots.style import Axis
+from harness.compare.plots.style import PlotAxis
 from harness.compare.reading.runs import read_runs
 from harness.compare.reports.export import save, write_figures
 from harness.errors import UserError
@@ -20,7 +20,7 @@ from harness.errors import UserError
 
 def figure():
     hidden = Line([1, 2], [2, 1], "another", shown=False)
-    return lines([Line([1, 2], [1, 2], "a line"), hidden], Axis("x"), Axis("y"), "A < B")
+    return lines([Line([1, 2], [1, 2], "a line"), hidden], PlotAxis("x"), PlotAxis("y"), "A < B")
 
 
 def test_one_browser_exports_both_bitmap_and_vector_figures(browser, tmp_path):

@@ -3,21 +3,21 @@
 from harness.compare.plots.bars import Bar, draw_paired_bars
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import join_facets
-from harness.compare.plots.style import BLUE, FONT_SIZE, Axis
+from harness.compare.plots.style import BLUE, FONT_SIZE, PlotAxis
 
-BOX = Axis(limits=(0, 2))
+BOX = PlotAxis(limits=(0, 2))
 
 
 def test_the_labels_of_bars_stand_beyond_the_baseline_and_all_error_bars():
     bars = [Bar("slow", "real", 0.4, 0.3, 0.95, BLUE, "0.40x"), Bar("near", "real", 0.9, 0.9, 0.9, BLUE, "0.90x")]
-    layout = draw_paired_bars(bars, Axis(), baseline=1).layout
+    layout = draw_paired_bars(bars, PlotAxis(), baseline=1).layout
     assert [note.x for note in layout.annotations] == [layout.xaxis.range[1]] * 2
     assert layout.xaxis.range[1] > 1
 
 
 def test_the_labels_of_real_and_simulated_bars_do_not_overlap_in_panels():
     bars = [Bar(f"{row}", kind, 1, 1, 1, BLUE, "1.00x") for row in range(16) for kind in ("real", "simulated")]
-    layout = join_facets([draw_paired_bars(bars, Axis(), "panel").to_plotly_json()] * 2, "title").layout
+    layout = join_facets([draw_paired_bars(bars, PlotAxis(), "panel").to_plotly_json()] * 2, "title").layout
     bottom, top = layout.yaxis.domain
     row_pixels = (top - bottom) * (layout.height - layout.margin.t) / 16
     assert (layout.annotations[16].y - layout.annotations[0].y) * row_pixels > FONT_SIZE

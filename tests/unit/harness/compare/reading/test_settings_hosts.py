@@ -5,12 +5,12 @@ from pathlib import Path
 from trained_runs import curve, write_baseline, write_trained
 
 from harness.compare.plots.scaling import time_speedup
-from harness.compare.ranking.rows import Table, tables
+from harness.compare.ranking.rows import RankingTable, tables
 from harness.compare.reading.runs import read_runs
 from harness.records.record import Record
 
 
-def compare_on_hosts(folder: Path, workers: tuple[int, int]) -> Table:
+def compare_on_hosts(folder: Path, workers: tuple[int, int]) -> RankingTable:
     """Return the table of a run of release 0.13 on one host, and of a present one on two."""
     baseline = write_baseline(folder, "sgd", curve(1, 4), kind="real", hardware="torchrun")
     for number, entries in enumerate([{"facts": {"hosts": [{"name": "a"}]}}, {"num_hosts": 2}]):
