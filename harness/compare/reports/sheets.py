@@ -15,8 +15,9 @@ from harness.compare.ranking.lines import COMMON, EPOCH, RANKED_BY, SPEEDUPS, Ra
 from harness.compare.ranking.rows import RankingTable
 from harness.compare.reading.labels import format_value, list_common_settings
 from harness.compare.reports.footnotes import describe_baseline, list_row_notes, list_table_notes
-from harness.compare.text.columns import choose_time_unit, format_factor
+from harness.compare.text.columns import format_factor
 from harness.compare.text.partners import name_algorithm, workers
+from harness.compare.text.ranking_grid import choose_time_unit
 from harness.compare.text.sentences import join_words
 from harness.compare.text.table import title
 from harness.compare.verdict.contests import KINDS, Contest, hold_contests

@@ -1,6 +1,6 @@
 """Prints a comparison: the fastest runs, the simulator's errors, and the runs that could not be compared.
 
-This module decides what is printed, and in which order. `columns.py` and `error_tables.py` fill the tables.
+This module decides what is printed, and in which order. `ranking_grid.py` and `error_tables.py` fill the tables.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -22,10 +22,11 @@ from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.runs import Skipped
 from harness.compare.text.answer import headlines
 from harness.compare.text.caveats import caveats
-from harness.compare.text.columns import EPOCH_TIME, HEADERS, LOSS, SENT, SPEEDUP_ERRORS, TEST_LOSS, lay_out_ranking
+from harness.compare.text.columns import EPOCH_TIME, HEADERS, LOSS, SENT, SPEEDUP_ERRORS, TEST_LOSS
 from harness.compare.text.deciding import list_urgent_races
 from harness.compare.text.error_tables import KEYS, LINE_LABEL, lay_out_causes, lay_out_errors
 from harness.compare.text.partners import alone, versions
+from harness.compare.text.ranking_grid import lay_out_ranking
 from harness.compare.text.sentences import choice_sentence, coverage_sentence, deciding_sentence
 from harness.compare.text.winners import describe_outcome, map_winners
 from harness.compare.verdict.contests import KINDS, list_races
