@@ -11,6 +11,7 @@ cluster.py         calibrates a cluster: link.py measures between two hosts, and
 rounds.py          one round of all measurements that are repeated, and the order of the fits
 deadlines.py       gives each measurement a deadline, in the process of measuring_process.py
 memory.py          caches, sockets and locks, on two cores at a time, with the compiled loops of probes.py
+mutex_timing.py    sleeping on a mutex and being woken, for memory.py
 core.py            matmuls, memory and native kernels, on one core
 sharing.py         contention for cache lines between two native kernels that share a model
 bandwidth.py       the bandwidth of caches, and of all cores together

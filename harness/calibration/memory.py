@@ -30,9 +30,10 @@ from hardware.real.cores.topology import Topology
 from hardware.simulated.shared_memory.memory import THREADS
 from harness.calibration import core, probes
 from harness.calibration.constant import LOW, Constant, repeated
+from harness.calibration.mutex_timing import time_mutex
 from harness.environment.system import is_linux, may_pin, read_sysctl
 from harness.errors import UserError
-from harness.kernels.access import lock_words, open_mutex
+from harness.kernels.access import lock_words
 from harness.kernels.native import SPINS
 from harness.terminal.numbers import written
 
@@ -47,11 +48,6 @@ LEAST_S = 1e-10  # the cost of a line that is too cheap to measure; less than a 
 REPETITIONS = 7  # the repetitions of every measurement except main memory's
 MEMORY_BYTES = 1 << 30  # larger than a core's own caches
 STRIDE = 127  # `from_memory` follows pointers through one of this many lines; odd, so that it meets all cache sets
-HELD_NS = 200  # how long a core holds the mutex in `contended`; about as long as an update of a kernel does
-TURNS = 200_000  # how often each core takes that mutex
-LONG_NS = 700  # a release of a mutex that takes longer has woken a thread
-QUICK = 3  # a release that takes less than this multiple of the median release has woken no thread
-DOZE_NS, DOZE_ROUNDS = 1_000, 240  # to see when a waiter falls asleep, a mutex is held for 0 to DOZE_NS in these rounds
 MOST_CLAIMS = 16  # the most invalidations of other cores' copies of lines that a core is assumed to overlap
 MOST_MISSES = 24  # the most cache misses that a core is assumed to overlap
 NUMBERS_PER_LINE = 16  # float32 values per cache line
@@ -186,7 +182,7 @@ def mutexes(topology: Topology) -> Iterator[Constant]:
     if topology.num_cores == 1:
         yield from (Constant(name, 0.0, ONE_CORE) for name in ("wake_s", "sleep_s", "doze_s", "futex_s"))
         return
-    wake_s, sleep_s, doze_s, futex_s = mutex(pairs(topology)[0])
+    wake_s, sleep_s, doze_s, futex_s = time_mutex(pairs(topology)[0])
     yield Constant("wake_s", wake_s, "to release a contended mutex on which a core sleeps")
     yield Constant("sleep_s", sleep_s, "from then until that core tries again")
     yield Constant("doze_s", doze_s, "after which a core that waits for a mutex had to be woken")
@@ -247,17 +243,6 @@ def _count_misses_and_clashes(lines: int) -> tuple[float, float]:
     return distinct / (2 - touched), distinct * touched
 
 
-def stall(cpus: Pair, lines: int, atomic: bool) -> float:
-    """Return the extra seconds per line if two cores update the same lines instead of their own."""
-    shared_s, own_s = interleaved(cpus, [(lines, shared, atomic) for shared in (True, False)])
-    return float(np.median(shared_s - own_s))
-
-
-def together(cpus: Pair, lines: int, shared: bool, atomic: bool) -> float:
-    """Return the seconds per line of updates by two cores at once, on the same lines or each on its own."""
-    return float(np.median(interleaved(cpus, [(lines, shared, atomic)])))
-
-
 def interleaved(cpus: Pair, cases: Sequence[tuple[int, bool, bool]]) -> np.ndarray:
     """Time updates by two cores at once. A *pass* runs a few rounds of each case, and passes follow without a pause.
 
@@ -288,7 +273,8 @@ def interleaved(cpus: Pair, cases: Sequence[tuple[int, bool, bool]]) -> np.ndarr
 
 def atomic(cpu: int) -> float:
     """Return how many seconds longer an atomic addition takes than a plain one, on lines that no other core uses."""
-    model, times = np.zeros(WARM * NUMBERS_PER_LINE, np.float32), np.zeros((2, ROUNDS))
+    model = np.zeros(WARM * NUMBERS_PER_LINE, np.float32)
+    times = np.zeros((2, ROUNDS))
     coordinates = _draw_coordinates(WARM, 0)
     for atomically in (False, True):
         body = partial(probes.additions_ns, model, coordinates, atomically, times[int(atomically)])
@@ -299,7 +285,8 @@ def atomic(cpu: int) -> float:
 
 def spin(cpu: int) -> tuple[float, float]:
     """Return how long a worker polls a spin lock without pause, and the time between later polls, in seconds."""
-    words, times = lock_words("global_spin", 0).numpy(), np.zeros((ROUNDS, 2))
+    words = lock_words("global_spin", 0).numpy()
+    times = np.zeros((ROUNDS, 2))
 
     def body() -> None:
         # A worker yields its core between polls only after the first `SPINS` polls.
@@ -311,96 +298,13 @@ def spin(cpu: int) -> tuple[float, float]:
     return 1e-9 * float(spin_ns), 1e-9 * float(yield_ns)
 
 
-def mutex(cpus: Pair) -> tuple[float, float, float, float]:
-    """Return `wake_s`, `sleep_s`, `doze_s` and `futex_s` of `SharedMemory`, from two experiments.
-
-    1. The time to wake a core depends on how it sleeps, which depends on how long it usually sleeps. So two cores
-       contend for a mutex as they do in kernels (`contended`). From their turns, `woken` finds the time to wake a
-       sleeping core (`wake_s`), and the time from then until that core runs (`sleep_s`).
-    2. One core holds the mutex a little longer in each round, while the other one waits (`handed_over`). A slow release
-       shows that the waiter has slept. That gives the time from finding the mutex held until sleeping (`doze_s`). The
-       rounds in which the waiter stayed awake give the time of a system call on the mutex (`futex_s`).
-    """
-    wake_ns, sleep_ns = woken(*contended(cpus))
-    releases, requests = handed_over(cpus, np.linspace(0, DOZE_NS, DOZE_ROUNDS, dtype=np.int64))
-    release_begin_ns, release_end_ns = releases.T
-    requested_ns, acquired_ns = requests.T
-    waited_ns = release_begin_ns - requested_ns
-    release_ns = release_end_ns - release_begin_ns
-    has_waited = waited_ns > 0
-    has_slept = release_ns > LONG_NS
-    stayed_awake = has_waited & ~has_slept
-    if not stayed_awake.any():
-        raise UserError("a core that found a mutex held slept at once, which cannot be: measure when nothing else runs")
-    # If a fraction f of the waiters stayed awake, the f-quantile of all waits is the time at which one falls asleep.
-    doze_ns = float(np.quantile(waited_ns[has_waited], 1 - has_slept[has_waited].mean()))
-    futex_ns = float(np.median([release_ns[stayed_awake], (acquired_ns - requested_ns)[stayed_awake]]))
-    return 1e-9 * wake_ns, 1e-9 * sleep_ns, 1e-9 * doze_ns, 1e-9 * futex_ns
-
-
-def woken(owner: np.ndarray, times: np.ndarray) -> tuple[float, float]:
-    """Return the ns to wake a core that sleeps on a mutex, and the ns until it runs, given the result of `contended`.
-
-    A woken core finds the mutex held again and goes back to sleep, so the holder has to wake it once more. If the
-    holder has only quick turns between these two wake-ups, the time between them is what the woken core needed to run.
-
-    Args:
-        owner: the core of each turn, in the order of turns, shape (turns,).
-        times: when the core acquired the mutex, began to release it and had released it, in ns, shape (turns, 3).
-
-    Raises:
-        UserError: if neither core slept.
-    """
-    _, release_begin_ns, release_end_ns = times.T
-    release_ns = release_end_ns - release_begin_ns
-    quick_ns = np.median(release_ns)  # the duration of a release that wakes no core
-    wake_ups = np.flatnonzero(release_ns > LONG_NS)  # the indices of the turns whose release has woken the other core
-    is_quick = release_ns < QUICK * quick_ns
-    is_same_core = np.r_[True, owner[1:] == owner[:-1]]
-    # Number the streaks of turns. A new one begins if the owner changes, or if a release is neither quick nor waking.
-    streak = np.cumsum(~is_same_core | ~(is_quick | (release_ns > LONG_NS)))
-    is_unbroken = streak[wake_ups[1:]] == streak[wake_ups[:-1]]  # whether two successive wake-ups share a streak
-    if not is_unbroken.any():
-        raise UserError("no core slept on a mutex that two wanted all the time: measure when nothing else runs")
-    slept_ns = release_begin_ns[wake_ups[1:]] - release_end_ns[wake_ups[:-1]]  # from one wake-up to the next
-    return float(release_ns[wake_ups].mean()), float(slept_ns[is_unbroken].mean())
-
-
-def contended(cpus: Pair) -> tuple[np.ndarray, np.ndarray]:
-    """Let two cores take a mutex again and again. Return the owner and the times of each turn; see `woken`."""
-    words = lock_words("global_mutex", 0)
-    open_mutex(words)
-    flag, times = np.zeros(1, np.int64), np.zeros((2, TURNS, 3))
-    bodies = [partial(probes.contend_for_mutex_ns, flag, words.numpy(), HELD_NS, core_times) for core_times in times]
-    probes.on_cores(cpus, bodies)
-    owner, turns = np.repeat((0, 1), TURNS), times.reshape(-1, 3)
-    order = np.argsort(turns[:, 0])  # by the time at which the mutex was acquired
-    order = order[turns[order, 0] < times[:, -1, 0].min()]  # once a core has had its last turn, there is no contention
-    return owner[order], turns[order]
-
-
-def handed_over(cpus: Pair, held_ns: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Measure rounds in which one core holds a mutex for `held_ns[round]`, and another one asks for it meanwhile.
-
-    Returns:
-        when the holder began and finished releasing the mutex, and when the waiter requested and acquired it, in ns,
-        shape (rounds, 2) each.
-    """
-    words = lock_words("global_mutex", 0)
-    open_mutex(words)
-    rounds = len(held_ns)
-    flag, releases, requests = np.zeros(1, np.int64), np.zeros((rounds, 2)), np.zeros((rounds, 2))
-    hold = partial(probes.hold_mutex_ns, flag, words.numpy(), rounds, held_ns, releases)
-    take = partial(probes.take_mutex_ns, flag, words.numpy(), rounds, requests)
-    probes.on_cores(cpus, [hold, take])
-    return releases, requests
-
-
 def from_memory(cpu: int, node: int, size_bytes: int | None = None) -> tuple[float, float]:
     """Return the latency per line in seconds, and the bytes per second, with which a CPU reads a NUMA node's memory."""
     count = (size_bytes or MEMORY_BYTES) // 8  # int64 words
     tensor, _ = allocate((count,), torch.int64, f"bind:{node}", [node])
-    memory, times, sink = tensor.numpy(), np.zeros(2), np.zeros(1, np.int64)
+    memory = tensor.numpy()
+    times = np.zeros(2)
+    sink = np.zeros(1, np.int64)
     memory.fill(0)
     probes.lay_ring(memory, STRIDE)  # writes a random tour of pointers, which `chase_ns` follows
 
@@ -426,7 +330,8 @@ def cache_size(cpu: int, level: int) -> int:
 def _read_cache_number(cpu: int, level: int, name: str, missing: int | None = None) -> int:
     """Return the number `name` of a CPU's first data cache at or above `level`; else `missing`, if that is not None."""
     for folder in sorted((_SYSFS / f"cpu{cpu}" / "cache").glob("index*")):
-        kind, cache_level = (folder / "type").read_text().strip(), int((folder / "level").read_text())
+        kind = (folder / "type").read_text().strip()
+        cache_level = int((folder / "level").read_text())
         if kind != "Instruction" and cache_level >= level and (folder / name).exists():
             text = (folder / name).read_text().strip()
             return int(text.rstrip("K")) * (1024 if text.endswith("K") else 1)

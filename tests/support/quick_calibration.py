@@ -19,7 +19,7 @@ QUICK = {
     loops: {"REAL": loops.SIMULATED, "PASSES": 1},
     messages: {"SIZES_BYTES": (1024, 65_536)},
 }
-CONTENDED = {"contention": (2e-8, 3e-8, 4e-8), "mutex": (2e-6, 5e-6, 4e-7, 2e-7)}  # seconds, as on a usual server
+CONTENDED = {"contention": (2e-8, 3e-8, 4e-8), "time_mutex": (2e-6, 5e-6, 4e-7, 2e-7)}  # seconds, as on a usual server
 
 
 def measure_here(monkeypatch):

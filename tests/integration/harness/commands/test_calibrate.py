@@ -6,7 +6,7 @@ from composed import execution
 from quick_calibration import measure_here, measure_quickly, needs_two_cores
 
 from hardware.real.cores.topology import Core, Topology, read_topology
-from harness.calibration import core, files, memory
+from harness.calibration import core, files, memory, mutex_timing
 from harness.calibration.constant import Constant, repeated, warning
 from harness.commands.calibrate import main
 from harness.environment.system import allowed_cpus
@@ -47,17 +47,16 @@ def test_updates_of_shared_and_private_cache_lines_are_timed():
     cpus, _ = memory.pairs(read_topology())
     seconds = memory.interleaved(cpus, [(memory.HOT, True, False), (memory.WARM, False, True)])
     assert seconds.shape == (2, memory.ROUNDS // memory.IN_A_ROW) and (seconds > 0).all()
-    assert memory.together(cpus, memory.HOT, shared=True, atomic=False) > 0
 
 
 @needs_two_cores
 @pytest.mark.alone
 def test_two_cores_hold_the_timed_mutex_in_turns():
     cpus, _ = memory.pairs(read_topology())
-    owner, turns = memory.contended(cpus)
+    owner, turns = mutex_timing.contended(cpus)
     assert len(owner) == len(turns) > 0
-    assert (turns[:, 1] - turns[:, 0] >= memory.HELD_NS / 2).all() and (turns[1:, 0] >= turns[:-1, 1]).all()
-    gone, had = memory.handed_over(cpus, np.full(20, memory.DOZE_NS))
+    assert (turns[:, 1] - turns[:, 0] >= mutex_timing.HELD_NS / 2).all() and (turns[1:, 0] >= turns[:-1, 1]).all()
+    gone, had = mutex_timing.handed_over(cpus, np.full(20, mutex_timing.DOZE_NS))
     assert (had[:, 1] >= gone[:, 0]).all() and (gone[:, 0] > 0).all()
 
 
@@ -77,9 +76,6 @@ def test_cache_line_costs_come_from_the_median_pass(monkeypatch):
     near, far = (1e-9, 3e-9, 14e-9, 65e-9), (4e-9, 30e-9, 40e-9, 200e-9)
     imaginary_lines(monkeypatch, near, far, near)
     assert memory.contention((0, 1)) == pytest.approx(near[1:], rel=1e-9, abs=0)
-    assert memory.stall((0, 1), memory.HOT, atomic=False) == pytest.approx(
-        np.dot(memory._count_misses_and_clashes(memory.HOT), near[1:3]), rel=1e-9, abs=0
-    )
 
 
 def test_virtual_cpus_that_are_threads_of_one_core_are_calibrated(monkeypatch):
@@ -186,7 +182,7 @@ def quick_turns(wake_ns=9_000.0, sleep_ns=14_000.0, rounds=5):
 
 
 def test_the_wake_up_time_is_derived_from_mutex_handovers():
-    assert memory.woken(*quick_turns()) == pytest.approx((9_000, 14_000), rel=0.02)  # to a turn
+    assert mutex_timing.woken(*quick_turns()) == pytest.approx((9_000, 14_000), rel=0.02)  # to a turn
 
 
 def test_a_sleep_with_a_turn_of_the_other_core_is_left_out_of_the_wake_up_time():
@@ -194,9 +190,9 @@ def test_a_sleep_with_a_turn_of_the_other_core_is_left_out_of_the_wake_up_time()
     later = times.copy()
     later[20:] += 1e6  # in the first of five sleeps the other core had a turn
     owner[20] = 1
-    assert memory.woken(owner, later) == pytest.approx((9_000, 14_000), rel=0.02)
+    assert mutex_timing.woken(owner, later) == pytest.approx((9_000, 14_000), rel=0.02)
     with pytest.raises(UserError, match="no core slept"):
-        memory.woken(*(part[1:50] for part in quick_turns()))
+        mutex_timing.woken(*(part[1:50] for part in quick_turns()))
 
 
 def test_the_time_to_fall_asleep_is_derived_from_the_release_cost(monkeypatch):
@@ -209,18 +205,18 @@ def test_the_time_to_fall_asleep_is_derived_from_the_release_cost(monkeypatch):
         had_ns = np.where(waited_ns > 220, held_ns + left_ns + 8000, asked_ns + 400.0)
         return np.stack([held_ns, held_ns + left_ns], 1), np.stack([asked_ns, had_ns], 1)
 
-    monkeypatch.setattr(memory, "handed_over", handed_over)
-    monkeypatch.setattr(memory, "contended", lambda cpus: quick_turns())
-    wake_s, sleep_s, doze_s, futex_s = memory.mutex((0, 1))
+    monkeypatch.setattr(mutex_timing, "handed_over", handed_over)
+    monkeypatch.setattr(mutex_timing, "contended", lambda cpus: quick_turns())
+    wake_s, sleep_s, doze_s, futex_s = mutex_timing.time_mutex((0, 1))
     assert (wake_s, sleep_s, futex_s) == pytest.approx((9e-6, 14e-6, 400e-9), rel=0.02)
-    assert doze_s == pytest.approx(220e-9, abs=1.5e-9 * memory.DOZE_NS / memory.DOZE_ROUNDS)
+    assert doze_s == pytest.approx(220e-9, abs=1.5e-9 * mutex_timing.DOZE_NS / mutex_timing.DOZE_ROUNDS)
 
 
 def test_a_mutex_that_sleeps_at_once_is_an_invalid_measurement(monkeypatch):
     def handed_over(cpus, held_ns):
         return np.stack([held_ns, held_ns + 11_000.0], 1), np.stack([held_ns - 80.0, held_ns + 19_000.0], 1)
 
-    monkeypatch.setattr(memory, "contended", lambda cpus: quick_turns())
-    monkeypatch.setattr(memory, "handed_over", handed_over)
+    monkeypatch.setattr(mutex_timing, "contended", lambda cpus: quick_turns())
+    monkeypatch.setattr(mutex_timing, "handed_over", handed_over)
     with pytest.raises(UserError, match="slept at once"):
-        memory.mutex((0, 1))
+        mutex_timing.time_mutex((0, 1))
