@@ -19,6 +19,7 @@ from pathlib import Path
 from stat import S_ISREG
 
 from harness.data_files.hashes import hash_file
+from harness.libraries import LIBRARIES
 
 HASHED_BYTES = 4 << 20  # larger files are read only for the hash of their content
 MOST_FILES = 200_000  # a folder with more files gets no stamp
@@ -194,7 +195,8 @@ def _digest_files(files: list[str], root: str) -> str:
             contents.append(stamp(Path(file)))
         else:
             contents.append(str(status.st_size))
-            times.append(status_stamp(status))
+            # uv links one installed file into many environments, and each new link renews the change time.
+            times.append(str(status.st_mtime_ns) if file.startswith(LIBRARIES) else status_stamp(status))
     return f"{joined(contents)}{_DIGEST}{joined(times)}"
 
 

@@ -116,6 +116,8 @@ class Dependencies:
                 stamp = UNKNOWN + first if is_code(entry) or get_setting(entry) else UNKNOWN
             elif kind in ("file", "tree") and name in data_files:
                 stamp = add_content(first, name, self._runs_dir)
+            elif name.startswith(LIBRARIES) and not has_digest(first):  # an installer may touch it without an edit
+                stamp = add_digest(first, entry, self._runs_dir)
             stamps[scrubbed(entry)] = scrubbed(stamp)
         return stamps
 

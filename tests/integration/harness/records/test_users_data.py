@@ -1,10 +1,13 @@
 """An edit of data that the user's code reads changes a resumed run. A touch, a copy, a log or a cache does not."""
 
+import os
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
-from commands import command
+from commands import ROOT, command
 
 import twinclock
 from harness.records.record import Record
@@ -40,6 +43,20 @@ defaults: [custom, _self_]
 model: {_target_: torch.nn.Linear, in_features: 1, out_features: 1}
 dataset: {_target_: logged_rows.rows, path: rows.csv, log: train.log}
 loss: {_target_: logged_rows.Loss}
+"""
+LIBRARY = """
+import numpy as np
+import torch
+
+def rows():
+    table = torch.tensor(np.loadtxt(__file__.replace(".py", ".csv"), delimiter=","), dtype=torch.float32)
+    return torch.utils.data.TensorDataset(table[:, :1], table[:, 1:])
+"""
+OPTION_OF_LIBRARY = """
+defaults: [custom, _self_]
+model: {_target_: torch.nn.Linear, in_features: 1, out_features: 1}
+dataset: {_target_: samples.rows}
+loss: {_target_: torch.nn.MSELoss}
 """
 RUN = ["--config-dir", "study", "problem=own", "algorithm=all_reduce", "algorithm.learning_rate=0.01", "tracking=files"]
 RUN += ["algorithm.batch_size=4", "hardware=sim_ethernet", "hardware.num_workers=2", "budget.observations=2"]
@@ -108,3 +125,23 @@ def test_code_and_hidden_files_are_no_data_unless_a_setting_names_the_hidden_one
     rows, hidden, code = (str(project / name) for name in ("rows.csv", ".netrc", "study/logged_rows.py"))
     assert select_data_files([], [rows, hidden, code]) == {rows}
     assert select_data_files([hidden], []) == {hidden}
+
+
+@pytest.mark.slow
+def test_an_installed_data_file_is_another_version_after_an_edit_but_not_after_an_installation(project):
+    library = project.with_name("site-packages")
+    library.mkdir()
+    (library / "samples.py").write_text(LIBRARY)
+    installed = Path("rows.csv").rename(library / "samples.csv")
+    Path("study/problem/own.yaml").write_text(OPTION_OF_LIBRARY)
+
+    def run_seed(seed):  # in a new interpreter, which takes the folder for one of libraries
+        words = [sys.executable, ROOT / "run.py", *RUN, "budget.epochs=1", "baseline=none", f"seed={seed}"]
+        subprocess.run([*words, f"hydra.run.dir=seed{seed}"], env=os.environ | {"PYTHONPATH": str(library)}, check=True)
+
+    run_seed(0)
+    project.with_name("linked.csv").hardlink_to(installed)  # as uv does for another environment
+    run_seed(1)
+    installed.write_text(installed.read_text().replace(",1", ",2"))
+    run_seed(2)
+    assert sorted(twinclock.compare("seed0", "seed1", "seed2").to_dataframe()["simulated_runs"]) == [1, 2]
