@@ -7,7 +7,7 @@ import lzma
 import zipfile
 import zlib
 from collections.abc import Callable
-from typing import IO, Any, cast
+from typing import IO, cast
 
 from harness.errors import UserError
 
@@ -43,7 +43,7 @@ _OTHERS = {
 _TAR = slice(257, 262)  # the position of a tar archive's signature
 
 
-def unpacked(file: IO[bytes], allowed: bytes = b"") -> io.BufferedReader[Any]:
+def unpacked(file: IO[bytes], allowed: bytes = b"") -> io.BufferedReader:
     """Return the decompressed bytes of a file, also if it was compressed more than once.
 
     Args:
@@ -54,7 +54,7 @@ def unpacked(file: IO[bytes], allowed: bytes = b"") -> io.BufferedReader[Any]:
         DAMAGE: now or while the bytes are read, if the file is damaged.
     """
     while True:
-        stream: io.BufferedReader[Any] = io.BufferedReader(cast(io.RawIOBase, file))
+        stream: io.BufferedReader = io.BufferedReader(cast(io.RawIOBase, file))
         head = stream.peek(_TAR.stop)
         for begin, refusal in _OTHERS.items():
             if head.startswith(begin) and begin != allowed:

@@ -1,19 +1,19 @@
 """A batch is either sample indices, whose rows the worker reads, or the rows themselves, from a data server."""
 
+from __future__ import annotations  # else a field's annotation would resolve its lazy import
+
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 import torch
 
 from harness.environment.torch_private import tree_map
 from harness.state.batch_objects import ObjectRow, refuse_objects
-
-if TYPE_CHECKING:  # the annotation of a field would resolve a lazy import
-    from harness.problems.base import Problem
+lazy from harness.problems.base import Problem
 
 
 @dataclass(frozen=True)

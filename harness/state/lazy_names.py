@@ -6,21 +6,21 @@ are resolved here, since the user has made the others lazy to avoid their import
 
 import dis
 import sys
+import types
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from types import CodeType, FunctionType, LazyImportType, ModuleType
 from typing import Any
 
 _LOADS = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")  # the last two occur in the bodies of classes
 
 
-def read_globals(function: FunctionType) -> list[Any]:
+def read_globals(function: types.FunctionType) -> list[Any]:
     """Return the globals that a function's code names, after importing the lazy ones that it loads."""
     namespace = function.__globals__
     names = list_names(function.__code__)
     values = []
     for name in filter(namespace.__contains__, names):
-        if type(namespace[name]) is not LazyImportType:
+        if type(namespace[name]) is not types.LazyImportType:
             values.append(namespace[name])
         elif _loads_global(function.__code__, name):  # else it is the name of an attribute
             values.append(read_name(namespace, name))
@@ -34,32 +34,32 @@ def read_name(namespace: dict[str, Any], name: str) -> Any:
 
     If that import fails or exits, the placeholder stays and is returned, since the code may never reach the name.
     """
-    if type(namespace.get(name)) is LazyImportType:
+    if type(namespace.get(name)) is types.LazyImportType:
         with suppress(Exception, SystemExit):
             namespace[name] = namespace[name].resolve()
     return namespace.get(name)
 
 
-def list_names(code: CodeType) -> list[str]:
+def list_names(code: types.CodeType) -> list[str]:
     """Return the names of the globals and attributes in some code, and then those in its inner functions."""
     return list(dict.fromkeys(name for inner in _walk_code(code) for name in inner.co_names))
 
 
-def _walk_code(code: CodeType) -> Iterator[CodeType]:
+def _walk_code(code: types.CodeType) -> Iterator[types.CodeType]:
     yield code
     for constant in code.co_consts:
-        if isinstance(constant, CodeType):
+        if isinstance(constant, types.CodeType):
             yield from _walk_code(constant)
 
 
-def _loads_global(code: CodeType, name: str) -> bool:
+def _loads_global(code: types.CodeType, name: str) -> bool:
     instructions = (instruction for inner in _walk_code(code) for instruction in dis.get_instructions(inner))
     return any(instruction.opname in _LOADS and instruction.argval == name for instruction in instructions)
 
 
 def _import_submodules(package: Any, names: Sequence[str]) -> None:
     """Carry out each `lazy import package.name` for these names, since it leaves no placeholder of its own."""
-    if type(package) is not ModuleType:
+    if type(package) is not types.ModuleType:
         return
     for name in names:
         if f"{vars(package).get('__name__')}.{name}" in sys.lazy_modules:

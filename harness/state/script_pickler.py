@@ -1,6 +1,7 @@
 """Adapts cloudpickle to what Python evaluates only on demand: lazy imports, annotations and type aliases."""
 
-from annotationlib import Format, ForwardRef, call_evaluate_function, get_annotations  # noqa: TID251
+import annotationlib
+from annotationlib import Format, ForwardRef, get_annotations  # noqa: TID251
 from functools import cached_property, partial
 from types import FunctionType, LazyImportType
 from typing import Any, TypeAliasType, TypeVar
@@ -26,7 +27,7 @@ class ScriptPickler(cloudpickle.Pickler):
             if obj in self._aliases:  # a finished one is not reduced again, so this alias contains itself
                 return ForwardRef, (obj.__name__,)
             self._aliases.add(obj)
-            value = call_evaluate_function(obj.evaluate_value, Format.FORWARDREF)
+            value = annotationlib.call_evaluate_function(obj.evaluate_value, Format.FORWARDREF)
             return partial(TypeAliasType, type_params=obj.__type_params__), (obj.__name__, value)
         if isinstance(obj, TypeVar) and not _can_evaluate(obj, "__bound__", "__constraints__"):
             return TypeVar, (obj.__name__,)

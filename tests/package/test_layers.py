@@ -272,10 +272,10 @@ def test_no_module_of_the_runner_imports_another_for_types_only():
     assert not [path for path in sources("harness/runner") if "TYPE_CHECKING" in path.read_text() or lazy_types(path)]
 
 
-def test_no_field_has_a_lazy_type():
+def test_no_evaluated_field_has_a_lazy_type():
     """A dataclass or a named tuple evaluates the annotations of its fields, and so would import the type at once."""
     for path in [*sources("algorithms"), *sources("hardware"), *sources("harness"), *sources("experiments")]:
-        lazy = lazy_names(path)
+        lazy = set() if "from __future__ import annotations" in path.read_text() else lazy_names(path)
         classes = [node for node in ast.walk(parsed(path)) if isinstance(node, ast.ClassDef)] if lazy else []
         fields = [node for cls in classes for node in cls.body if isinstance(node, ast.AnnAssign)]
         names = {node.id for field in fields for node in ast.walk(field.annotation) if isinstance(node, ast.Name)}

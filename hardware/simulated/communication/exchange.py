@@ -24,6 +24,7 @@ Route = Literal["plain", "host", "pair", "group"]
 GPUs, through their hosts. "pair": on NCCL's communicator of its two ranks. "group": on that of the group's collectives.
 A send matches only a receive on the same route."""
 OVER_NCCL = ("pair", "group")
+type Carry = Callable[[Exchange], None]
 
 
 class Exchange:
@@ -91,9 +92,6 @@ class Exchange:
         if not self._missing and self.valued.happened:
             self.began_s = self._last_s
             self._carry(self)
-
-
-Carry = Callable[[Exchange], None]
 
 
 class Part:

@@ -1,19 +1,18 @@
 """The errors of the predicted time per epoch, for each case and overall. Real times are medians."""
 
+from __future__ import annotations  # else a field's annotation would resolve its lazy import
+
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from statistics import median
-from typing import TYPE_CHECKING
 
 from scipy.stats import spearmanr
 
 from harness.calibration.constant import middle_half
 from harness.records.accuracy import AGREES, signed
 from harness.records.metrics import Summary
-
-if TYPE_CHECKING:  # the annotation of a field would resolve a lazy import
-    from harness.commands.fidelity.suites import SuiteCase
+lazy from harness.commands.fidelity.suites import SuiteCase
 
 EPOCH = "perf/time_per_epoch_s"
 CALIBRATIONS = {  # the two predictions of each case (see measuring.py), with their descriptions

@@ -1,11 +1,13 @@
 """The program that hardware executes. The whole object is sent to every worker."""
 
+from __future__ import annotations  # else a field's annotation would resolve its lazy import
+
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import numpy as np
 import torch
@@ -26,9 +28,7 @@ from harness.problems.single_samples import count_safe_samples
 from harness.problems.streams.part import Division
 from harness.sampling.policies import DataPolicy
 from harness.state.random_streams import RankStreams, forked_generators
-
-if TYPE_CHECKING:  # the annotation of a field would resolve a lazy import
-    from algorithms.base import Algorithm
+lazy from algorithms.base import Algorithm
 
 
 class Rank(Protocol):

@@ -4,13 +4,17 @@ The run's id is a hash of its content. So the same comparison is written and upl
 name it before it is uploaded.
 """
 
+from __future__ import annotations  # else a field's annotation would resolve its lazy import
+
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy from plotly.graph_objects import Figure
 
 from harness.errors import UserError, unwritable
 from harness.records.canonical import digest, plain
@@ -20,9 +24,6 @@ from harness.records.tracking.wandb_content import shorten_name
 from harness.records.tracking.wandb_offline import folders, name_folder
 lazy from harness.core.user_logs import wandb_media  # imports wandb
 lazy from harness.records.tracking import WandB
-
-if TYPE_CHECKING:  # the annotation of a field would resolve a lazy import
-    from plotly.graph_objects import Figure
 
 # `wandb leet` opens on the folder with the latest time in its name, and cannot draw a comparison's figures.
 FOLDER_TIME = datetime(2000, 1, 1)

@@ -6,6 +6,8 @@ That file has 4 bytes a token. With `problem.max_samples`, tokenizing ends once 
 tokens, and the held-out ones are the last of these. A dataset from the Hub is still downloaded whole.
 """
 
+from __future__ import annotations  # else a field's annotation would resolve its lazy import
+
 import glob
 import math
 import os
@@ -14,7 +16,7 @@ from collections.abc import Iterable, Iterator
 from functools import cached_property, partial
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from harness.data_files.datasets import find
 from harness.data_files.stamps import joined, stamp
@@ -25,9 +27,7 @@ from harness.problems.users.huggingface.bad_lines import naming_bad_lines
 from harness.problems.users.huggingface.libraries import library, loading
 from harness.problems.users.huggingface.tokenizer import beginning_of, load_tokenizer
 lazy from harness.problems.users.huggingface.causal_lm import CausalLM
-
-if TYPE_CHECKING:  # the annotation of a field would resolve a lazy import
-    from harness.problems.users.huggingface.streaming import StreamedTokens
+lazy from harness.problems.users.huggingface.streaming import StreamedTokens
 
 _ALWAYS_TOKENIZED = 2**16  # a text this short is tokenized whole, so its test set ignores problem.max_samples
 _UP_TO_LAST_WORD = re.compile(r".*\w(?= \w)", re.DOTALL)
