@@ -27,7 +27,7 @@ import torch
 from algorithms.flat import flat_parameters
 from algorithms.parts.shared_memory.full_gradient import linear_kernel
 from algorithms.parts.shared_memory.kernel_loop import can_compile_loop, run_kernel
-from algorithms.parts.shared_memory.replicas import Alone
+from algorithms.parts.shared_memory.replicas import UnsharedModel
 from harness.core.contract.kernel_job import Chunk
 from harness.kernels.coordinate_descent import CURVATURE, DualKernel, PrimalKernel
 from harness.kernels.sparse_linear import SparseLinearKernel
@@ -106,8 +106,8 @@ class CoordinateDescent(SharedModelAlgorithm):
         access = self.access(worker, kernel)  # how the kernel locks and writes shared values
         if worker.rank == 0:
             worker.state.track(weights=weights, margins=margins)
-        # If possible, the loop at the end of this method runs in native code. `Alone` stands for "no replica to merge".
-        if can_compile_loop(kernel, worker, Alone(worker, weights), self.step):
+        # If possible, the loop at the end of this method runs in native code. There is no replica to merge.
+        if can_compile_loop(kernel, worker, UnsharedModel(worker, weights), self.step):
             with worker.kernels.timing_only_kernels():
                 for _ in worker.state.intervals():  # a checkpoint may be saved between two intervals
                     worker.kernels.run_all(kernel, margins, self._draw_features(worker, problem), access, weights)

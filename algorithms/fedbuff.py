@@ -23,7 +23,7 @@ from torch import nn
 from algorithms.flat import flat_parameters
 from algorithms.parts.federation.availability import find_contained
 from algorithms.parts.federation.clients import Clients, ClientTrainer, WithClients
-from algorithms.parts.federation.tasks import GOODBYE, Task, make_message
+from algorithms.parts.federation.tasks import GOODBYE, ClientTask, make_message
 from algorithms.parts.replica.buffers import SentBuffers
 from algorithms.parts.sums import round_into_, upcast_for_sum
 from harness.core.declarations.preflight import Rounds
@@ -82,13 +82,13 @@ class FedBuff(WithClients):
     @override
     def serve(self, worker: Worker, problem: Problem) -> None:
         module = problem.build_model(worker.device, worker.seed)
-        server = Server(self, worker, flat_parameters(module), Clients(self, worker, problem), module)
+        server = FedBuffServer(self, worker, flat_parameters(module), Clients(self, worker, problem), module)
         worker.state.track(server=server)
         for _ in worker.state.intervals():
             server.run()
 
 
-class Server(Stateful):
+class FedBuffServer(Stateful):
     """The FedBuff server, which holds the model and the buffer, and assigns clients to workers.
 
     Args:
@@ -124,7 +124,7 @@ class Server(Stateful):
         self._number = 0  # the number of tasks that were handed out
         self._version = 0  # the number of steps that the server has taken
         # each busy rank's task, and the version of the model that it was sent
-        self._training: dict[int, tuple[Task, int]] = {}
+        self._training: dict[int, tuple[ClientTask, int]] = {}
 
     @override
     def state_dict(self) -> dict[str, Any]:
@@ -173,7 +173,7 @@ class Server(Stateful):
             return False
         random = np.random.default_rng([self._worker.seed, _SAMPLING, self._number])
         client = int(random.choice(clients))
-        task = Task(self._number, client, self._clients.work(client), samples_left)
+        task = ClientTask(self._number, client, self._clients.work(client), samples_left)
         self._left -= task.samples
         self._number += 1
         self._training[rank] = task, self._version
@@ -189,7 +189,7 @@ class Server(Stateful):
         clients = clients[~find_contained(clients, busy)]
         return clients if timetable is None else timetable.among(clients, self._worker.timing.read_clock())
 
-    def _add_change(self, payload: torch.Tensor, task: Task, version: int) -> None:
+    def _add_change(self, payload: torch.Tensor, task: ClientTask, version: int) -> None:
         """Add a received change to the buffer, and take a step if the buffer is full."""
         staleness = self._version - version
         self._worker.measure("async/staleness", staleness)

@@ -35,7 +35,7 @@ from algorithms.parts.combining.combiner import Combiner
 from algorithms.parts.compression.bits import join_bytes, split_bytes
 from algorithms.parts.federation.client_states import ClientStates
 from algorithms.parts.federation.clients import Clients, ClientTrainer, WithClients
-from algorithms.parts.federation.tasks import Task, assign_tasks, collect_answers, dismiss_workers
+from algorithms.parts.federation.tasks import ClientTask, assign_tasks, collect_answers, dismiss_workers
 from algorithms.parts.optimizers.built_in import Optimizer, PlainSGD
 from algorithms.parts.replica.buffers import SentBuffers
 from algorithms.parts.sums import round_into_, upcast_for_sum
@@ -122,7 +122,7 @@ class Federated(WithClients):
         trainer = ClientTrainer(self, worker, problem, Clients(self, worker, problem))
         controls = ClientStates(worker, "control variate", self.num_clients if self.control_variates else 0)
 
-        def train_client(sent: torch.Tensor, task: Task) -> torch.Tensor:
+        def train_client(sent: torch.Tensor, task: ClientTask) -> torch.Tensor:
             if not self.control_variates:
                 change, _ = trainer.train(sent, task)
                 return change
@@ -142,7 +142,7 @@ class Federated(WithClients):
 
     @override
     def serve(self, worker: Worker, problem: Problem) -> None:
-        server = Server(self, worker, problem)
+        server = FederationServer(self, worker, problem)
         done = {"rounds": 0, "samples": 0}
         worker.state.track(server=server, done=done)
         for _ in worker.state.intervals():
@@ -167,7 +167,7 @@ def _steps_along_gradient(optimizer: Optimizer) -> bool:
     return all(group.keys() <= {"names", "max_ndim", "weight_decay"} for group in optimizer.groups)
 
 
-class Server(Stateful):
+class FederationServer(Stateful):
     """The server of a federation, which samples clients and takes a step after each round.
 
     Attributes:
@@ -211,7 +211,7 @@ class Server(Stateful):
         """Return the message that every client of a round receives: `model` and the buffers."""
         return self._buffers.attach(self.model.view(-1))
 
-    def create_tasks(self, number: int, left: int) -> list[Task]:
+    def create_tasks(self, number: int, left: int) -> list[ClientTask]:
         """Sample the clients of a round, and return a task for each. Waits until a client is available.
 
         Args:
@@ -223,9 +223,9 @@ class Server(Stateful):
         if timetable is not None:
             available = timetable.among(available, timetable.wait(self._worker, available))
         sampled = self._algorithm.sample(available, number, self._worker.seed)
-        return [Task(number, client, self._clients.work(client), left) for client in sampled]
+        return [ClientTask(number, client, self._clients.work(client), left) for client in sampled]
 
-    def run_round(self, tasks: Sequence[Task]) -> None:
+    def run_round(self, tasks: Sequence[ClientTask]) -> None:
         """Run one round: send the tasks to the workers, and take a step along the clients' combined updates."""
         sizes = [int(self._clients.sizes[task.client]) for task in tasks]
         all_samples = int(self._clients.sizes.sum())
@@ -244,7 +244,7 @@ class Server(Stateful):
         round_into_(self.model[1:], self._control)
         self._worker.observe(self.model[0], sum(task.samples for task in tasks))
 
-    def _collect_changes(self, tasks: Sequence[Task]) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+    def _collect_changes(self, tasks: Sequence[ClientTask]) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         """Yield the change and the correction of each client, in the order of tasks; `blend` averages the buffers."""
         compressor = self._algorithm.compressor
         weights = self.model[0]
@@ -257,7 +257,7 @@ class Server(Stateful):
             change, correction = split_bytes(self._buffers.blend(answer, weight), change_bytes)
             yield compressor.decode(change, weights), correction.view(weights.dtype).view_as(corrections)
 
-    def _send_tasks(self, tasks: Sequence[Task], answer_bytes: int) -> list[torch.Tensor]:
+    def _send_tasks(self, tasks: Sequence[ClientTask], answer_bytes: int) -> list[torch.Tensor]:
         """Send the tasks to workers, wait for all answers, and return them in the order of tasks."""
         costs = [task.samples * self._algorithm.devices.slowdown(task.client, self._worker.seed) for task in tasks]
         num_workers = min(self._worker.num_workers, self._algorithm.sampled)

@@ -33,7 +33,7 @@ from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.parallelize.algorithm import ParallelizedAlgorithm
 from algorithms.parts.parallelize.parallelize import parallelize
 from algorithms.parts.parallelize.settings import Parallelism, SplitSettings
-from algorithms.parts.replica.data_parallel import Replicated
+from algorithms.parts.replica.data_parallel import ReplicatedAlgorithm
 from algorithms.parts.step.footprint import Footprint
 from harness.core.worker import Worker
 from harness.errors import require
@@ -86,7 +86,7 @@ class FSDPSettings(SplitSettings, Float8Settings):
 
 
 @dataclass(frozen=True)
-class FSDP(FSDPSettings, ParallelizedAlgorithm, Replicated):
+class FSDP(FSDPSettings, ParallelizedAlgorithm, ReplicatedAlgorithm):
     """Data parallel training in which each worker keeps only a shard of the model.
 
     Args:

@@ -40,7 +40,7 @@ from harness.rules import Count, hints_of
 
 
 @dataclass(frozen=True)
-class Group(Inner, SplitSettings):
+class MultiWorkerInner(Inner, SplitSettings):
     """A replica that several workers train.
 
     Args:
@@ -103,7 +103,7 @@ def _require_settings[Class: type](*names: str) -> Callable[[Class], Class]:
 
 
 @dataclass(frozen=True)
-class InnerAllReduce(Group):
+class InnerAllReduce(MultiWorkerInner):
     """Every worker holds the whole replica, and gradients are averaged by an all-reduce in each step."""
 
     has_whole_models: ClassVar[bool] = True
@@ -131,7 +131,7 @@ class InnerAllReduce(Group):
 
 @dataclass(frozen=True)
 @_require_settings("checkpoint_early_stop", "shard_frozen")
-class InnerFSDP(FSDPSettings, Group):
+class InnerFSDP(FSDPSettings, MultiWorkerInner):
     """The workers shard the replica by FSDP."""
 
 
@@ -145,7 +145,7 @@ class InnerFSDP(FSDPSettings, Group):
     "fused",
     "shard_frozen",
 )
-class InnerParallel3D(MeshSettings, Group):
+class InnerParallel3D(MeshSettings, MultiWorkerInner):
     """The workers split the replica in a mesh."""
 
     def __post_init__(self) -> None:

@@ -19,7 +19,7 @@ from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.replica.flat import FlatReplica
 from algorithms.parts.shared_memory.kernel_loop import run_kernel
-from algorithms.parts.shared_memory.replicas import Alone
+from algorithms.parts.shared_memory.replicas import UnsharedModel
 from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.core.worker import Worker
 from harness.problems.base import Problem
@@ -64,7 +64,7 @@ class SGD(GradientAlgorithm):
     def _train_by_kernel(self, worker: Worker, problem: Problem) -> None:
         """Run the SGD loop in a native kernel, for batches of one sample."""
         assert problem.kernel is not None
-        replica = Alone(worker, flat_parameters(problem.build_model(worker.device, worker.seed)))
+        replica = UnsharedModel(worker, flat_parameters(problem.build_model(worker.device, worker.seed)))
         worker.state.track(weights=replica.model)
         run_kernel(problem.kernel, worker, replica, lambda: self.learning_rate * self.schedule.at(worker))
 

@@ -21,7 +21,7 @@ from typing import ClassVar, Literal, override
 import torch
 
 from algorithms.parts.replica.fragments import fragments_of
-from algorithms.parts.replica.weights import Weights
+from algorithms.parts.replica.weights import ReplicaWeights
 from harness.problems.outline import whole_layout
 from harness.rules import BelowOne
 from harness.state.stateful import Stateful
@@ -134,7 +134,7 @@ class _Fragment(Stateful):
 
     stateful = ("common", "has_begun", "_pseudogradient", "_outer", "_averaging")
 
-    def __init__(self, algorithm: StreamingDiLoCo, replica: Replica, weights: Weights, worker: Worker) -> None:
+    def __init__(self, algorithm: StreamingDiLoCo, replica: Replica, weights: ReplicaWeights, worker: Worker) -> None:
         self.weights = weights
         self.common = weights.read()  # x
         self.has_begun = False  # whether any average has begun; until then the fragment skips its outer step
@@ -162,7 +162,7 @@ class _Fragment(Stateful):
         self.weights.write(mixed)  # w <- alpha w + (1 - alpha) x
 
 
-def _join_outer_weights(fragments: list[_Fragment], weights: Weights) -> torch.Tensor:
+def _join_outer_weights(fragments: list[_Fragment], weights: ReplicaWeights) -> torch.Tensor:
     """Return the outer weights of all fragments, in the layout of `weights`."""
     by_name: dict[str, torch.Tensor] = {}
     for fragment in fragments:

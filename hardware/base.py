@@ -110,7 +110,7 @@ class Execution:
 
 
 @dataclass(frozen=True)
-class KnownSettings:
+class KnownHardwareSettings:
     """The settings that the harness reads from any hardware. A setting that a hardware lacks has its default.
 
     Args:
@@ -168,9 +168,9 @@ class Hardware(Component, ABC):
         """The number of workers: `num_workers`, or this machine's default if `num_workers` is None."""
 
     @property
-    def known_settings(self) -> KnownSettings:
+    def known_settings(self) -> KnownHardwareSettings:
         """The settings that the harness reads. Override this if your settings have other names or meanings."""
-        return shared_settings(self, KnownSettings)
+        return shared_settings(self, KnownHardwareSettings)
 
     @property
     def runs_kernels(self) -> bool:

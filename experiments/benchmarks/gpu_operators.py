@@ -33,7 +33,7 @@ import torch
 import torch.distributed as dist
 
 from experiments.benchmarks.tables import Row, errors_of, read_table
-from hardware.simulated.costs.counts.matmuls import Attention
+from hardware.simulated.costs.counts.matmuls import AttentionPass
 from harness.environment.torch_private import FakeTensorMode
 from harness.settings.build import build
 from harness.settings.composing import composed
@@ -71,7 +71,7 @@ def attention_s(row: Row) -> tuple[float, float]:
     heads = int(row["batch"]) * int(row["head_num"])
     sizes = {"key_size": int(row["qk_head_dim"]), "value_size": int(row["v_head_dim"])}
     # Queries and keys both have `length` positions, and a query sees half of the keys on average.
-    attention = Attention(heads, length, length, visible=length / 2, is_backward=row["pass"] == "sdp_bwd", **sizes)
+    attention = AttentionPass(heads, length, length, visible=length / 2, is_backward=row["pass"] == "sdp_bwd", **sizes)
     flops_per_s = compute.flops_per_s["bfloat16"]
     predicted_s = compute.kernels.attention_s(attention, flops_per_s, compute.gpu.num_multiprocessors)
     # The table counts the masked half as flops too, so its rate stands for twice as many.

@@ -20,6 +20,6 @@ counters, locks and barriers, is kept in one of three ways:
     a process of ours     ProcessPlace   `_Parent` in workers/          shared memory, and barriers in the parent
     a launcher's process  WorldPlace     `_Leader` on rank 0 in world/  a TCP store
 
-A `Segment` is a block of shared memory. A `Line` is the connection over which a process reports to the leader of its
-run. At its end, each rank hands in a `Ledger` with the times that it has recorded.
+A `Segment` is a block of shared memory. A `ManagerLine` is the connection over which a process reports to the leader of
+its run. At its end, each rank hands in a `Ledger` with the times that it has recorded.
 """

@@ -7,7 +7,7 @@ from typing import ClassVar, NamedTuple, override
 from algorithms.base import Baseline
 from algorithms.flat import flat_parameters
 from algorithms.parts.replica.flat import FlatReplica
-from algorithms.parts.shared_memory.replicas import Alone
+from algorithms.parts.shared_memory.replicas import UnsharedModel
 from algorithms.sgd import SGD
 from harness.core.worker import Worker
 from harness.problems.base import Problem
@@ -85,7 +85,7 @@ class KernelTimer(SGD):
     def start_loop(self, worker: Worker, problem: Problem) -> Iterator[Lap]:
         """Build the model, and return an iterator that runs the kernel on a chunk for each lap that it yields."""
         assert problem.kernel is not None
-        replica = Alone(worker, flat_parameters(problem.build_model(worker.device, worker.seed)))
+        replica = UnsharedModel(worker, flat_parameters(problem.build_model(worker.device, worker.seed)))
         chunks = worker.kernels.batches(problem.kernel, worker.kernels.chunk_size)
 
         def run_chunks() -> Iterator[Lap]:

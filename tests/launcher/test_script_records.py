@@ -11,7 +11,7 @@ from commands import Python
 from patience import PATIENCE_S
 
 from hardware.launcher.common import memory_guard
-from hardware.launcher.common.steps import Steps, Stopped
+from hardware.launcher.common.steps import StepCounter, StepLimitReached
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs
 from harness.records.index import RunIndex
@@ -54,12 +54,12 @@ def test_optimizers_that_step_in_turn_or_call_each_other_take_one_step():
         def step(self):
             inner.step()
 
-    outer, steps = Outer([torch.ones(1)], {}), Steps(lambda _: None, limit=4)
+    outer, steps = Outer([torch.ones(1)], {}), StepCounter(lambda _: None, limit=4)
     try:
         for optimizer in (first, second, outer) * 3:
             optimizer.step()
         assert steps.count == 3
-        with pytest.raises(Stopped):
+        with pytest.raises(StepLimitReached):
             first.step()
     finally:
         steps.close()

@@ -4,7 +4,7 @@ from itertools import accumulate
 
 import pytest
 
-from hardware.launcher.common.attempt import Attempt
+from hardware.launcher.common.attempt import ScriptAttempt
 from hardware.periods import Sent
 from harness.commands.launch.step_time import step_time
 
@@ -27,7 +27,7 @@ LOCAL_SGD = """
 def of(sent, is_cut=True):
     """A step takes a second, and ten if it sends more."""
     times_s = [10.0 if each is MORE else 1.0 for each in sent]
-    return step_time(times_s[1:], Attempt(steps_s=[*accumulate(times_s)], sent=[sent, sent]), is_cut)
+    return step_time(times_s[1:], ScriptAttempt(steps_s=[*accumulate(times_s)], sent=[sent, sent]), is_cut)
 
 
 def test_equal_steps_have_their_median_whatever_the_first_two_send():
@@ -55,7 +55,7 @@ def test_a_step_that_sends_more_in_the_usual_time_leaves_the_median():
 
 def test_groups_that_never_reach_each_other_have_no_figure():
     halves = [[Sent(100, frozenset([frozenset(pair)]))] * 4 for pair in ((0, 1), (0, 1), (2, 3), (2, 3))]
-    assert [*step_time([1.0] * 3, Attempt(steps_s=[1.0, 2.0, 3.0, 4.0], sent=halves), True)] == ["run/warning"]
+    assert [*step_time([1.0] * 3, ScriptAttempt(steps_s=[1.0, 2.0, 3.0, 4.0], sent=halves), True)] == ["run/warning"]
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ import torch
 
 import twinclock
 from hardware.launcher.common import steps as counting
-from hardware.launcher.common.steps import Steps
+from hardware.launcher.common.steps import StepCounter
 
 OWN_UPDATES = """
     import torch
@@ -21,7 +21,7 @@ OWN_UPDATES = """
 
 @pytest.fixture
 def steps():
-    backward, found = torch.autograd.backward, Steps(lambda _: None, limit=1000)
+    backward, found = torch.autograd.backward, StepCounter(lambda _: None, limit=1000)
     yield found
     found.close()
     assert torch.autograd.backward is backward

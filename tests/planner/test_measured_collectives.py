@@ -10,7 +10,7 @@ from composed import execution, unchecked
 
 from hardware.simulated.communication.plan_cache import PlanCache
 from hardware.simulated.machine import Simulated
-from hardware.simulated.network.links import Links
+from hardware.simulated.network.links import SharedLinks
 from hardware.simulated.network.measured import KINDS, MESSAGE, TESTS, count_bus_bytes
 from hardware.simulated.network.nccl_tests import read_timings
 from hardware.simulated.prediction.collapse.links import _Quiet
@@ -90,7 +90,7 @@ def build_hardware(file: Path | str) -> Simulated:
 def time_groups(hardware, kind, size_bytes, *groups):
     """Return when the last of some concurrent exchanges on 64 GPUs ends."""
     engine = _Quiet()
-    links = Links(hardware.network, engine, 64)
+    links = SharedLinks(hardware.network, engine, 64)
     ends_s = []
     for devices in map(np.array, groups):
         plan = PlanCache(hardware.network, 64).get(hardware.protocol, kind, size_bytes, 0, None, devices)

@@ -3,7 +3,7 @@
 import numpy as np
 
 from hardware.simulated.engine.engine import Engine
-from hardware.simulated.network.links import Links
+from hardware.simulated.network.links import SharedLinks
 from hardware.simulated.network.topologies import Switch
 
 QUIET = {"background": {}, "changes": {}}
@@ -14,7 +14,7 @@ ETHERNET = Switch(**QUIET, latency_s=ALPHA, bandwidth_bytes_per_s=BANDWIDTH)
 def carried(network, num_devices, jobs, shortcuts=True):
     """End of every rank, in s, of each of `jobs`: (begin in s, plan, devices); and the links."""
     engine = Engine()
-    links = Links(network, engine, num_devices, shortcuts)
+    links = SharedLinks(network, engine, num_devices, shortcuts)
     ends = [np.full(plan.num_ranks, np.nan) for _, plan, _ in jobs]
 
     def begin(job, plan, devices):

@@ -16,7 +16,7 @@ from typing import NamedTuple, NoReturn
 from torch import nn
 
 from algorithms.parts.pipeline.chain_checks import why_no_chain
-from algorithms.parts.split_models.trace import Trace, record_trace, trace_of
+from algorithms.parts.split_models.trace import ForwardTrace, record_trace, trace_of
 from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, dry_run_model
@@ -103,7 +103,7 @@ def _is_mean_of_tokens(problem: Problem) -> bool:
     return not (problem.has_own_loss or problem.may_augment or problem.loss_terms.is_weighted)
 
 
-def _find_attending_blocks(attending: set[str], model: nn.Module, trace: Trace) -> tuple[str, ...]:
+def _find_attending_blocks(attending: set[str], model: nn.Module, trace: ForwardTrace) -> tuple[str, ...]:
     """Return the blocks from the first to the last with attention, in the innermost module that holds all attention.
 
     If the modules in `attending` are "layers.1.attn" and "layers.3.attn", the blocks are "layers.1" to "layers.3".

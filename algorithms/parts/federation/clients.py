@@ -22,7 +22,7 @@ from algorithms.parts.compression.compressor import Compression, Compressor, Sen
 from algorithms.parts.federation.availability import NO_CLIENT, Availability, Timetable, Trace
 from algorithms.parts.federation.client_states import ClientStates
 from algorithms.parts.federation.devices import Devices
-from algorithms.parts.federation.tasks import Task, do_tasks
+from algorithms.parts.federation.tasks import ClientTask, do_tasks
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.replica.buffers import SentBuffers
@@ -204,7 +204,7 @@ class Clients:
         factor = self._algorithm.schedule.after(self._worker, epochs, self._worker.sampler.total_epochs)
         return self._algorithm.learning_rate * factor
 
-    def batches(self, task: Task) -> Iterator[torch.Tensor]:
+    def batches(self, task: ClientTask) -> Iterator[torch.Tensor]:
         """Yield the batches of a task, in a new order in every epoch."""
         random = np.random.default_rng([self._worker.seed, _ORDER, task.number, task.client])
         left = task.samples  # the samples of this task that are still to be yielded
@@ -234,7 +234,9 @@ class ClientTrainer:
         self._noise = torch.Generator()  # for the compressor; `train` seeds it anew for each task
         self._errors = ClientStates(worker, "error feedback", algorithm.num_clients)
 
-    def train(self, common: torch.Tensor, task: Task, drift: torch.Tensor | None = None) -> tuple[torch.Tensor, float]:
+    def train(
+        self, common: torch.Tensor, task: ClientTask, drift: torch.Tensor | None = None
+    ) -> tuple[torch.Tensor, float]:
         """Train a client, starting from the server's model.
 
         Args:
@@ -277,10 +279,10 @@ class ClientTrainer:
             self._noise.manual_seed(int(entropy.generate_state(1)[0]))
             return self._encode(task.client, common - self.weights), steps * learning_rate
 
-    def serve_tasks(self, like: torch.Tensor, play: Callable[[torch.Tensor, Task], torch.Tensor]) -> None:
+    def serve_tasks(self, like: torch.Tensor, play: Callable[[torch.Tensor, ClientTask], torch.Tensor]) -> None:
         """Answer the server's tasks by `play` (see `do_tasks`). The model's buffers travel with every message."""
 
-        def run_with_buffers(message: torch.Tensor, task: Task) -> torch.Tensor:
+        def run_with_buffers(message: torch.Tensor, task: ClientTask) -> torch.Tensor:
             return self.buffers.attach(play(self.buffers.load(message, like.dtype), task))
 
         self._worker.state.track(trainer=self)

@@ -20,7 +20,7 @@ from harness.core.declarations.headers import announce
 from harness.core.worker import Worker
 
 
-class Task(NamedTuple):
+class ClientTask(NamedTuple):
     """The task that a worker gets with the model: its number, the client that trains, and the samples to process.
 
     A task of 0 samples means that there are no more tasks. `left` is the number of samples that remained of the run's
@@ -33,15 +33,15 @@ class Task(NamedTuple):
     left: int
 
 
-GOODBYE = Task(0, 0, 0, 0)
+GOODBYE = ClientTask(0, 0, 0, 0)
 
 
-def make_message(vector: torch.Tensor, task: Task) -> torch.Tensor:
+def make_message(vector: torch.Tensor, task: ClientTask) -> torch.Tensor:
     """Return a uint8 message with a copy of a vector and its task. `announce` lets a fake message carry the task."""
     return announce(join_bytes(vector, torch.tensor(task, dtype=torch.int64, device=vector.device)), *task)
 
 
-def do_tasks(worker: Worker, like: torch.Tensor, play: Callable[[torch.Tensor, Task], torch.Tensor]) -> None:
+def do_tasks(worker: Worker, like: torch.Tensor, play: Callable[[torch.Tensor, ClientTask], torch.Tensor]) -> None:
     """Receive tasks and send answers, until the server has no more tasks.
 
     Args:
@@ -55,7 +55,7 @@ def do_tasks(worker: Worker, like: torch.Tensor, play: Callable[[torch.Tensor, T
     while True:
         wait_for_messages([coming])
         vector, numbers = split_bytes(inbox, like.nbytes)
-        task = Task(*map(int, read_values(worker, numbers.view(torch.int64), inbox)))
+        task = ClientTask(*map(int, read_values(worker, numbers.view(torch.int64), inbox)))
         if not task.samples:
             return wait_for_messages(sending)
         coming = dist.irecv(inbox, server)
@@ -89,7 +89,7 @@ def assign_tasks(costs: Sequence[float], num_workers: int, first_rank: int) -> d
 
 
 def collect_answers(
-    vector: torch.Tensor, tasks: Sequence[Task], ranks: Sequence[int], num_bytes: int
+    vector: torch.Tensor, tasks: Sequence[ClientTask], ranks: Sequence[int], num_bytes: int
 ) -> Iterator[torch.Tensor]:
     """Send workers their tasks, and yield their answers in the order of tasks. All messages are in flight together.
 

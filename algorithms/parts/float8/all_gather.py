@@ -20,7 +20,7 @@ from torch import Tensor, nn
 from torch.distributed.fsdp import FSDPModule
 
 from algorithms.parts.float8.linear import Float8Weight
-from algorithms.parts.float8.recipes import E4M3, Recipe
+from algorithms.parts.float8.recipes import E4M3, ScalingRecipe
 from harness.environment import torch_private
 
 
@@ -31,7 +31,7 @@ class Float8Shards:
         root: a module that contains all sharded ones. No pass has run yet.
     """
 
-    def __init__(self, root: nn.Module, weights: Sequence[Float8Weight], recipe: Recipe) -> None:
+    def __init__(self, root: nn.Module, weights: Sequence[Float8Weight], recipe: ScalingRecipe) -> None:
         torch_private.require("FSDP in float8")
         self._recipe = recipe
         self._shards = list[_Shard]()

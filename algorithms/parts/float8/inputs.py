@@ -9,7 +9,7 @@ from torch import Tensor
 
 from algorithms.parts.float8.nodes import Deferred, make_placeholder
 from algorithms.parts.float8.operands import Operand, OperandExchange
-from algorithms.parts.float8.recipes import E4M3, Cast, Recipe
+from algorithms.parts.float8.recipes import E4M3, Cast, ScalingRecipe
 from algorithms.parts.tensor_parallel.activations import TensorGroup
 from algorithms.parts.tensor_parallel.overlap import cast_like_autocast, run_after
 
@@ -27,7 +27,7 @@ class Input:
         restorer: rebuilds an operand from `saved`. The backward pass may keep the restorer, but not this object.
     """
 
-    def __init__(self, recipe: Recipe, x: Tensor, group: TensorGroup | None) -> None:
+    def __init__(self, recipe: ScalingRecipe, x: Tensor, group: TensorGroup | None) -> None:
         x = cast_like_autocast(x)
         self._own = None  # this rank's positions, if only they are saved for the backward pass
         self.overlaps = group is not None and group.pieces > 0  # `pieces` is 0 if collectives overlap no matmuls
@@ -99,7 +99,7 @@ class LastInput:
         self._kept: tuple[Any, tuple, Input] | None = None  # a weak reference to the tensor, its key, and its `Input`
         self._readers: set[int] = set()  # the ids of the weights that have read the cached input
 
-    def of(self, recipe: Recipe, x: Tensor, group: TensorGroup | None, reader: int = 0) -> Input:
+    def of(self, recipe: ScalingRecipe, x: Tensor, group: TensorGroup | None, reader: int = 0) -> Input:
         """Return the `Input` of a tensor.
 
         Args:

@@ -15,7 +15,7 @@ from torch import nn
 from algorithms.parts.float8.all_gather import Float8Shards
 from algorithms.parts.float8.inputs import LastInput
 from algorithms.parts.float8.linear import Float8Weight
-from algorithms.parts.float8.recipes import MULTIPLE, Recipe
+from algorithms.parts.float8.recipes import MULTIPLE, ScalingRecipe
 from algorithms.parts.split_models.checks import paths_differ
 from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, SettingNames
 from algorithms.parts.split_models.trace import trace_of
@@ -51,7 +51,7 @@ def chosen_layers(model: nn.Module, skipped: Sequence[str]) -> list[str]:
 
 
 def check_layers(
-    problem: Problem, recipe: Recipe, skipped: Sequence[str], names: SettingNames = ALGORITHM_NAMES
+    problem: Problem, recipe: ScalingRecipe, skipped: Sequence[str], names: SettingNames = ALGORITHM_NAMES
 ) -> list[str]:
     """Refuse a pattern that names no module, and return a warning if no layer computes in float8."""
     model = shapes_of(problem)
@@ -76,7 +76,7 @@ class Float8Layers:
         skipped: see `chosen_layers`.
     """
 
-    def __init__(self, problem: Problem, recipe: Recipe | None, skipped: Sequence[str]) -> None:
+    def __init__(self, problem: Problem, recipe: ScalingRecipe | None, skipped: Sequence[str]) -> None:
         self._problem = problem
         self._recipe = recipe
         self._skipped = skipped
@@ -101,7 +101,7 @@ class Float8Layers:
                 self._weights[f"{name}.weight"] = weight
                 module.forward = _forward_of(weight)
 
-    def _convert_experts_(self, name: str, module: Any, recipe: Recipe, last: LastInput) -> None:
+    def _convert_experts_(self, name: str, module: Any, recipe: ScalingRecipe, last: LastInput) -> None:
         """Give a module of experts a float8 matmul for each of its two stacks of weights, in `grouped_matmuls`."""
         module.grouped_matmuls = {}
         for key in ("gate_up_proj" if module.has_gate else "up_proj", "down_proj"):

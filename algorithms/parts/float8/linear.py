@@ -15,7 +15,7 @@ from torch import Tensor
 from algorithms.parts.float8.inputs import Input, LastInput, Restorer
 from algorithms.parts.float8.nodes import Deferred, Output, make_placeholder
 from algorithms.parts.float8.operands import Operand, OperandExchange
-from algorithms.parts.float8.recipes import E4M3, Cast, Recipe
+from algorithms.parts.float8.recipes import E4M3, Cast, ScalingRecipe
 from algorithms.parts.float8.scaled_mm import multiply_scaled
 from algorithms.parts.tensor_parallel.activations import TensorGroup
 from algorithms.parts.tensor_parallel.overlap import run_after
@@ -33,7 +33,7 @@ class Float8Weight:
         scale: the parameter's scale, if FSDP gathers the parameter in float8.
     """
 
-    def __init__(self, module: Any, name: str, is_transposed: bool, recipe: Recipe, last: LastInput) -> None:
+    def __init__(self, module: Any, name: str, is_transposed: bool, recipe: ScalingRecipe, last: LastInput) -> None:
         self.module = module
         self.name = name
         self.is_transposed = is_transposed

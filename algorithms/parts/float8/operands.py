@@ -12,7 +12,7 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
-from algorithms.parts.float8.recipes import Cast, Recipe, largest_of
+from algorithms.parts.float8.recipes import Cast, ScalingRecipe, largest_of
 from algorithms.parts.tensor_parallel.activations import TensorGroup
 
 
@@ -24,7 +24,9 @@ class Operand:
         arriving: the all-gathers in flight, one for each equal range of rows.
     """
 
-    def __init__(self, recipe: Recipe, dtype: torch.dtype, matrix: Tensor | Cast, arriving: Sequence[Any] = ()) -> None:
+    def __init__(
+        self, recipe: ScalingRecipe, dtype: torch.dtype, matrix: Tensor | Cast, arriving: Sequence[Any] = ()
+    ) -> None:
         self._recipe = recipe
         self._dtype = dtype
         self._arriving = list(arriving)
@@ -75,7 +77,7 @@ class OperandExchange:
         num_pieces: the number of row ranges that are sent one after the other.
     """
 
-    def __init__(self, recipe: Recipe, group: TensorGroup, own: Sequence[int]) -> None:
+    def __init__(self, recipe: ScalingRecipe, group: TensorGroup, own: Sequence[int]) -> None:
         self._recipe = recipe
         self._group = group
         self.own = tuple(own[:-1])

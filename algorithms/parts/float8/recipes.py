@@ -58,7 +58,7 @@ class Cast(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Recipe:
+class ScalingRecipe:
     """A way to scale matrices.
 
     Args:
@@ -118,15 +118,15 @@ class Recipe:
 RECIPES = {
     recipe.name: recipe
     for recipe in (
-        Recipe("tensorwise", 8.9, gradient_dtype=torch.float8_e5m2),
-        Recipe("rowwise", 8.9),
-        Recipe("blockwise", 9.0, block=128, weight_rows=128),
-        Recipe("mxfp8", 10.0, block=32, scale_dtype=torch.float8_e8m0fnu),
+        ScalingRecipe("tensorwise", 8.9, gradient_dtype=torch.float8_e5m2),
+        ScalingRecipe("rowwise", 8.9),
+        ScalingRecipe("blockwise", 9.0, block=128, weight_rows=128),
+        ScalingRecipe("mxfp8", 10.0, block=32, scale_dtype=torch.float8_e8m0fnu),
     )
 }
 
 
-def recipe_of(setting: bool | str, field: str = "algorithm.float8") -> Recipe | None:
+def recipe_of(setting: bool | str, field: str = "algorithm.float8") -> ScalingRecipe | None:
     """Return the recipe that a setting names; true means tensorwise, and false none. Refuse an unknown name."""
     require(setting in (False, True, *RECIPES), field, f"must be false, true or one of {', '.join(RECIPES)}", setting)
     if not setting:

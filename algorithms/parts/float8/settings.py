@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass, replace
 
 from algorithms.base import Preflight
-from algorithms.parts.float8.recipes import Recipe, recipe_of
+from algorithms.parts.float8.recipes import ScalingRecipe, recipe_of
 from algorithms.parts.split_models.setting_names import NamedSettings, SettingNames
 from harness.problems.base import Problem
 from harness.rules import optional
@@ -33,13 +33,13 @@ class Float8Settings(NamedSettings):
         return add_float8(preflight, problem, self.float8_recipe, self.float8_skip, self.setting_names)
 
     @property
-    def float8_recipe(self) -> Recipe | None:
+    def float8_recipe(self) -> ScalingRecipe | None:
         """The float8 recipe that `float8` names; None without float8."""
         return recipe_of(self.float8)
 
 
 def add_float8(
-    preflight: Preflight, problem: Problem, recipe: Recipe | None, skipped: Sequence[str], names: SettingNames
+    preflight: Preflight, problem: Problem, recipe: ScalingRecipe | None, skipped: Sequence[str], names: SettingNames
 ) -> Preflight:
     """Return a preflight with a float8 recipe and its warnings."""
     if recipe is None:

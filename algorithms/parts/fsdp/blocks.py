@@ -19,7 +19,7 @@ from torch import nn
 
 from algorithms.parts.pipeline.chain_checks import why_no_chain
 from algorithms.parts.pipeline.stages import find_units
-from algorithms.parts.split_models.trace import Trace, trace_of
+from algorithms.parts.split_models.trace import ForwardTrace, trace_of
 from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem
 from harness.problems.layered import Layered
@@ -87,7 +87,7 @@ def _count_registrations(module: nn.Module) -> Counter[int]:
     return Counter(id(parameter) for _, parameter in module.named_parameters(remove_duplicate=False))
 
 
-def _find_block_names(module: nn.Module, prefix: str, trace: Trace) -> Iterator[str]:
+def _find_block_names(module: nn.Module, prefix: str, trace: ForwardTrace) -> Iterator[str]:
     """Yield the names of the elements of the outermost module lists, and of the lists' sibling modules."""
     for key, child in module.named_children():
         name = prefix + key
@@ -103,7 +103,7 @@ def _find_block_names(module: nn.Module, prefix: str, trace: Trace) -> Iterator[
             yield from _find_block_names(child, f"{name}.", trace)
 
 
-def _is_self_contained(module: nn.Module, name: str, trace: Trace) -> bool:
+def _is_self_contained(module: nn.Module, name: str, trace: ForwardTrace) -> bool:
     """Return whether a module is called, keeps no result for later, and is the only reader of its parameters."""
     stacks = [stack for key, _ in module.named_parameters(name) for stack in trace.readers.get(key, ())]
     is_only_reader = all(name in stack for stack in stacks)

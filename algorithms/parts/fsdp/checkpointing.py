@@ -11,7 +11,7 @@ from torch import nn
 from torch.utils.checkpoint import checkpoint
 
 from algorithms.parts.fsdp.selective import recomputing_attention, selective_contexts
-from algorithms.parts.split_models.trace import Trace
+from algorithms.parts.split_models.trace import ForwardTrace
 from harness.environment.torch_private import _disable_current_modes
 from harness.errors import require
 from harness.problems.tokens.chunked_head import CHUNKED
@@ -56,7 +56,7 @@ def check_checkpointing(kind: bool | str, field: str = "algorithm.checkpointing"
 
 def checkpoint_blocks_(
     blocks: Iterable[nn.Module],
-    trace: Trace,
+    trace: ForwardTrace,
     kind: bool | str = True,
     early_stop: bool = True,
     is_compiled: bool = False,

@@ -10,7 +10,7 @@ from typing import Any
 from algorithms.base import Axis
 from algorithms.parts.context.checks import allows_both
 from algorithms.parts.experts.split import Dispatch
-from algorithms.parts.float8.recipes import Recipe, recipe_of
+from algorithms.parts.float8.recipes import ScalingRecipe, recipe_of
 from algorithms.parts.optimizers.built_in import Optimizer, PlainSGD
 from algorithms.parts.pipeline.schedules import PipelineSchedule
 from algorithms.parts.split_models.master_parameters import Precision
@@ -115,7 +115,7 @@ class Parallelism:
         return Precision(self.master_weights, self.float32_gradients)
 
     @property
-    def float8_recipe(self) -> Recipe | None:
+    def float8_recipe(self) -> ScalingRecipe | None:
         """The float8 recipe that `float8` names; None without float8."""
         return recipe_of(self.float8)
 

@@ -11,7 +11,7 @@ from torch import nn
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.pipeline.stages import count_costs, find_holders, find_units, split_into_stages
 from algorithms.parts.split_models.checks import check_splittable
-from algorithms.parts.split_models.trace import Trace, trace_of
+from algorithms.parts.split_models.trace import ForwardTrace, trace_of
 from harness.errors import Unfit, UserError
 from harness.inspection.gradients import backward_without_memory
 from harness.problems.base import Problem
@@ -114,7 +114,7 @@ def _has_own_forward(model: nn.Module) -> bool:
     return type(model).forward is not nn.Sequential.forward or bool(model._forward_hooks or model._forward_pre_hooks)
 
 
-def _explain_coupled_layers(model: nn.Sequential, trace: Trace, has_own_code: bool) -> str:
+def _explain_coupled_layers(model: nn.Sequential, trace: ForwardTrace, has_own_code: bool) -> str:
     """Return why the layers of a model depend on more than each other's outputs; "" if they do not."""
     if loose_names := [name for name, _ in model.named_parameters(recurse=False)]:
         return f"the parameter {loose_names[0]} is in none of its layers"

@@ -13,7 +13,7 @@ from torch import nn
 
 from algorithms.parts.pipeline.chain_checks import why_no_chain
 from algorithms.parts.pipeline.stages import find_units, most_stages
-from algorithms.parts.split_models.trace import Trace, trace_of
+from algorithms.parts.split_models.trace import ForwardTrace, trace_of
 from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, get_dry_run_results
 from harness.problems.layered import Layered
@@ -65,7 +65,7 @@ def _only_calls_layers(module: nn.Module) -> bool:
     return is_plain and not any(hooks) and not has_own_tensors
 
 
-def _has_separate_layers(model: nn.Module, name: str, trace: Trace) -> bool:
+def _has_separate_layers(model: nn.Module, name: str, trace: ForwardTrace) -> bool:
     """Return whether each layer of a container reads only its own parameters, and returns all that others use."""
     layers = set(model.get_submodule(name).children())
     if any(model.get_submodule(leaky) in layers for leaky in trace.leaky):  # its activations bypass its output

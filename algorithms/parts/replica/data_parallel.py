@@ -21,7 +21,7 @@ from harness.rules import Count
 
 
 @dataclass(frozen=True)
-class Replicated(Algorithm, ABC):
+class ReplicatedAlgorithm(Algorithm, ABC):
     """An algorithm whose workers all have the same model after every step.
 
     Args:
@@ -40,7 +40,7 @@ class Replicated(Algorithm, ABC):
 
 
 @dataclass(frozen=True)
-class ShardedOptimizerState(GradientAlgorithm, Replicated):
+class ShardedOptimizerState(GradientAlgorithm, ReplicatedAlgorithm):
     """ZeRO-1: gradients are averaged at every step, and each worker updates one shard of the parameters.
 
     Args:
@@ -69,7 +69,7 @@ class ShardedOptimizerState(GradientAlgorithm, Replicated):
 
 
 @dataclass(frozen=True)
-class DataParallel(GradientAlgorithm, Replicated, ABC):
+class DataParallel(GradientAlgorithm, ReplicatedAlgorithm, ABC):
     """Average the gradients of all workers at every step.
 
     Args:

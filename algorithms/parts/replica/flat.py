@@ -10,7 +10,7 @@ from torch import nn
 from algorithms.base import Axis
 from algorithms.parts.optimizers.built_in import FlatOptimizer, PlainSGD
 from algorithms.parts.replica.replica import Replica, VectorOptimizer
-from algorithms.parts.replica.weights import Piece, Weights
+from algorithms.parts.replica.weights import ParameterPiece, ReplicaWeights
 from algorithms.parts.sparse.model import choose_tables
 from algorithms.parts.sparse.optimizer import SparseOptimizer
 from algorithms.parts.split_models.local_parameters import local_parameters
@@ -62,8 +62,8 @@ class FlatReplica(Replica):
         )
         self.whole_layout = list(self._model.layout)
         with worker.clock.paused():
-            pieces = [Piece(parameter, parameter.tensor.detach()) for parameter in local_parameters(module)]
-            self.weights = Weights(pieces, empty=self._model.weights.new_empty(0), flat=self._model.weights)
+            pieces = [ParameterPiece(parameter, parameter.tensor.detach()) for parameter in local_parameters(module)]
+            self.weights = ReplicaWeights(pieces, empty=self._model.weights.new_empty(0), flat=self._model.weights)
 
     @cached_property
     def module(self) -> nn.Module:  # type: ignore[override]

@@ -14,7 +14,7 @@ from algorithms.parts.combining.rules import Combining
 from algorithms.parts.compression.averaging import Averaging
 from algorithms.parts.compression.compressor import Compression
 from algorithms.parts.replica.buffers import SentBuffers
-from algorithms.parts.replica.weights import Weights
+from algorithms.parts.replica.weights import ReplicaWeights
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.parts.step.statistics import RunningStatistics
 from algorithms.parts.worker_mesh import WorkerMesh
@@ -46,7 +46,7 @@ class Replica(ABC):
     """
 
     mesh: WorkerMesh
-    weights: Weights
+    weights: ReplicaWeights
     module: nn.Module
     whole_layout: list[Slot]
     group: dist.ProcessGroup | None = None

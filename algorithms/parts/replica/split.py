@@ -15,7 +15,7 @@ import torch.distributed as dist
 from torch import nn
 
 from algorithms.parts.replica.replica import Replica, Vector
-from algorithms.parts.replica.weights import Piece, Weights
+from algorithms.parts.replica.weights import ParameterPiece, ReplicaWeights
 from algorithms.parts.split_models.local_parameters import observed_part
 from algorithms.parts.split_models.local_weights import SplitStep
 from algorithms.parts.step.gradient import GradientAlgorithm
@@ -75,10 +75,10 @@ class SplitReplica(Replica):
 
     @cached_property
     @override
-    def weights(self) -> Weights:  # type: ignore[override]
+    def weights(self) -> ReplicaWeights:  # type: ignore[override]
         groups = [group for group in (self.mesh.group_or_none("tensor"), *self._local.data_groups) if group is not None]
-        pieces = [Piece.of(parameter, tensor, groups) for parameter, tensor in self._local.held()]
-        return Weights(pieces, torch.empty(0, device=self._worker.device), self._local.reload)
+        pieces = [ParameterPiece.of(parameter, tensor, groups) for parameter, tensor in self._local.held()]
+        return ReplicaWeights(pieces, torch.empty(0, device=self._worker.device), self._local.reload)
 
     @cached_property
     @override

@@ -24,7 +24,7 @@ from harness.state.parameters import Slot
 
 
 @dataclass(frozen=True)
-class Piece:
+class ParameterPiece:
     """The elements of one parameter that a worker is responsible for.
 
     Args:
@@ -38,7 +38,7 @@ class Piece:
     cuts: Sequence[DimShard] = ()
 
     @classmethod
-    def of(cls, parameter: LocalParameter, held: torch.Tensor, groups: Sequence[dist.ProcessGroup]) -> Piece:
+    def of(cls, parameter: LocalParameter, held: torch.Tensor, groups: Sequence[dist.ProcessGroup]) -> ParameterPiece:
         """Return this worker's piece of a tensor, divided further over each group that does not shard it yet."""
         piece = cls(parameter, held)
         if any(isinstance(shard, FlatShard) for shard in parameter.shards):
@@ -74,7 +74,7 @@ class Piece:
         return rows.view(self.held.shape)
 
 
-class Weights:
+class ReplicaWeights:
     """Some or all of a worker's weights. The worker's peers in other replicas hold the same elements.
 
     Args:
@@ -89,7 +89,7 @@ class Weights:
 
     def __init__(
         self,
-        pieces: Sequence[Piece],
+        pieces: Sequence[ParameterPiece],
         empty: torch.Tensor,
         reload: Callable[[Collection[str]], None] = lambda names: None,
         flat: torch.Tensor | None = None,
@@ -125,9 +125,11 @@ class Weights:
                 piece.held.copy_(piece.gather(rows))
             self._reload({slot.name for slot in self.layout})
 
-    def select(self, names: Collection[str]) -> Weights:
+    def select(self, names: Collection[str]) -> ReplicaWeights:
         """Return the subset of this worker's weights that belongs to the named parameters."""
-        return Weights([piece for piece in self.pieces if piece.parameter.name in names], self._empty, self._reload)
+        return ReplicaWeights(
+            [piece for piece in self.pieces if piece.parameter.name in names], self._empty, self._reload
+        )
 
     def join(self, tensors: Sequence[torch.Tensor]) -> torch.Tensor:
         """Concatenate this worker's rows of tensors that are shaped like the held ones, such as their gradients."""

@@ -85,7 +85,7 @@ class SharedModelCopy(Stateful, ABC):
         return nullcontext() if self.access.locking == "none" else worker.lock("model")
 
 
-class Alone(SharedModelCopy):
+class UnsharedModel(SharedModelCopy):
     """A model that a single worker uses, without sharing."""
 
     is_private = True

@@ -29,7 +29,7 @@ def skip_equal_blocks_(model: nn.Module) -> dict[str, str]:
 
 
 def fill_in_(trace: Any, skipped: dict[str, str]) -> None:
-    """Add the skipped blocks to a `Trace`, as renamed copies of the entries of the blocks that they equal."""
+    """Add the skipped blocks to a `ForwardTrace`, as renamed copies of the entries of the blocks that they equal."""
     entries_by_block = {earlier: _select_entries(trace, earlier) for earlier in set(skipped.values())}
     for name, earlier in skipped.items():
         for key, entries in entries_by_block[earlier].items():  # `key` names a field of the trace

@@ -35,7 +35,7 @@ _READS |= {"allclose", "equal", "is_nonzero"}
 
 
 @dataclass
-class Trace:
+class ForwardTrace:
     """The record of a forward pass. Modules, parameters and buffers have the names of the unsplit model.
 
     Args:
@@ -73,10 +73,10 @@ class Trace:
 
 
 @cached_on_problem
-def trace_of(problem: Problem) -> Trace:
+def trace_of(problem: Problem) -> ForwardTrace:
     """Return the trace of a problem's loss. A fake `nn.Sequential` needs none: its layers cannot read values."""
     if problem.is_fake and type(shapes_of(problem)) is nn.Sequential:
-        return Trace()
+        return ForwardTrace()
     # Compute both properties now: their passes load the data, which must not be recorded as a branch.
     _ = problem.traits, problem.loss_terms
     with dry_run_model(problem) as model:
@@ -86,7 +86,7 @@ def trace_of(problem: Problem) -> Trace:
         return trace
 
 
-def record_trace(problem: Problem, model: nn.Module) -> Trace:
+def record_trace(problem: Problem, model: nn.Module) -> ForwardTrace:
     """Return the trace of the loss of a dry run's model."""
     recorder = _Recorder(model)
     traced = copy.copy(problem)
@@ -148,7 +148,7 @@ class _Recorder(DispatchMode):
 
     def __init__(self, model: nn.Module) -> None:
         super().__init__()
-        self.trace = Trace()
+        self.trace = ForwardTrace()
         self._model = model
         self._generators = _read_python_generators()
         self._gathering = False

@@ -18,7 +18,7 @@ class Logged(NamedTuple):
 
 
 @dataclass
-class Attempt(Execution):
+class ScriptAttempt(Execution):
     """The outcome of one attempt. Its times count from its own start.
 
     `workers` covers the time from the end of the first step to the end of the last one, since the first step also
@@ -42,10 +42,10 @@ class Attempt(Execution):
     logged: list[Logged] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     num_spawned: int = 0
-    earlier: list[Attempt] = field(default_factory=list)
+    earlier: list[ScriptAttempt] = field(default_factory=list)
 
 
-def with_spawns(parent: Attempt, spawns: Sequence[Attempt]) -> Attempt:
+def with_spawns(parent: ScriptAttempt, spawns: Sequence[ScriptAttempt]) -> ScriptAttempt:
     """Return the attempt of a script that may have started ranks itself.
 
     A spawn is a set of ranks that the script, their parent, starts together. The result is the last spawn, with the
@@ -77,5 +77,5 @@ def last_of_all(steps_s: Sequence[Sequence[float]]) -> list[float]:
 
 
 def measured(steps_s: Sequence[float], end_s: float) -> tuple[float, float]:
-    """Return the begin and the end of the time that `Attempt.workers` covers."""
+    """Return the begin and the end of the time that `ScriptAttempt.workers` covers."""
     return (steps_s[0], steps_s[-1]) if len(steps_s) > 1 else (0.0, end_s)

@@ -39,7 +39,7 @@ class Agent:
 
 
 @dataclass(frozen=True)
-class Options:
+class LaunchOptions:
     """The options of one run.
 
     Args:

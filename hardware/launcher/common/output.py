@@ -20,7 +20,7 @@ class OutputClosed(TwinclockError):
     """The program that was to read the output, such as `head`, has ended."""
 
 
-class Output:
+class CapturedOutput:
     """A file in memory to which a rank, and the processes that it starts, write one stream.
 
     Args:

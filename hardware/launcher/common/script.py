@@ -17,7 +17,7 @@ import torch
 from torch.multiprocessing.spawn import ProcessException, ProcessExitedException
 
 from hardware.launcher.common import launchers, steps
-from hardware.launcher.common.steps import Stopped
+from hardware.launcher.common.steps import StepLimitReached
 from harness.errors import TwinclockError, UserError, WorkerFailed, describe_error
 from twinclock_imports import ROOT
 from twinclock_imports.shared_names import claimed, release
@@ -91,7 +91,7 @@ class Script:
         """
         try:
             code()
-        except Stopped:  # the script has taken the steps of --steps
+        except StepLimitReached:  # the script has taken the steps of --steps
             return
         except SystemExit as request:
             if status := exit_status(request):

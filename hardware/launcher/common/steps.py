@@ -20,10 +20,10 @@ from harness.environment.patching import patch
 
 MARK = "call twinclock.mark_step() at the end of each step"
 _PATIENCE = 64  # with --steps, a note is printed if this many backward passes have not ended any step
-_counting = list["Steps"]()  # the open counters of this process
+_counting = list["StepCounter"]()  # the open counters of this process
 
 
-class Stopped(BaseException):
+class StepLimitReached(BaseException):
     """Ends a script that has taken the steps that `--steps` asks for."""
 
 
@@ -36,7 +36,7 @@ def mark_step() -> None:
         steps.mark()
 
 
-class Steps:
+class StepCounter:
     """Counts the steps of this process's main thread from now on.
 
     There are three sources of steps: `mark`, the hooks of optimizers, and updates that are noticed at a backward pass.
@@ -45,7 +45,7 @@ class Steps:
 
     Args:
         ended: is called at the end of each step, with the updated parameters in a list or in nested lists.
-        limit: the number of steps after which `Stopped` is raised; None for no limit.
+        limit: the number of steps after which `StepLimitReached` is raised; None for no limit.
     """
 
     def __init__(self, ended: Callable[[list[Any]], None], limit: int | None = None) -> None:
@@ -110,7 +110,7 @@ class Steps:
         self.count += 1
         self._ended(parameters)
         if self._limit is not None and self.count >= self._limit:
-            raise Stopped
+            raise StepLimitReached
 
     def _wrap_backward(self, differentiate: Callable[..., Any]) -> Callable[..., Any]:
         """Return a function that runs a backward pass, and before it ends a step if parameters were updated."""

@@ -21,7 +21,7 @@ import torch.distributed as dist
 
 from hardware.periods import Group, SentLog
 from hardware.real.backend.metered_work import record_stalls, stop_recording_stalls
-from hardware.real.timing.meter import ANYONE, Log, Meter
+from hardware.real.timing.meter import ANYONE, CommunicationMeter, Log
 from harness.environment.patching import patch
 
 OPERATORS = {  # torch's name -> the name in a timeline, and the position of the input tensors
@@ -62,7 +62,7 @@ class Collectives:
         sent: what the rank has sent, and to which ranks.
     """
 
-    def __init__(self, meter: Meter, rank: int, on_gpu: Callable[[Any], None]) -> None:
+    def __init__(self, meter: CommunicationMeter, rank: int, on_gpu: Callable[[Any], None]) -> None:
         self._meter = meter
         self._on_gpu = on_gpu
         self._unknown = f"other waits of rank {rank}"  # the name of the log that `_begin_unknown` uses

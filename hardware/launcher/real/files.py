@@ -15,8 +15,8 @@ from typing import Any
 
 import numpy as np
 
-from hardware.launcher.common.attempt import Attempt, Logged, last_of_all, measured, with_spawns
-from hardware.launcher.common.options import Options
+from hardware.launcher.common.attempt import Logged, ScriptAttempt, last_of_all, measured, with_spawns
+from hardware.launcher.common.options import LaunchOptions
 from hardware.launcher.common.role import Stage
 from hardware.launcher.common.script import Exited, failure_of
 from hardware.real.timing import timeline
@@ -43,7 +43,7 @@ class ScriptJob:
         everywhere: the CPUs that the launcher may use.
     """
 
-    options: Options
+    options: LaunchOptions
     outputs: dict[int, tuple[str, str]]
     cpus: Sequence[tuple[int, ...]] | None
     everywhere: set[int]
@@ -121,13 +121,13 @@ class RoleFiles:
         return self._stem.with_suffix(f".{spawn}.{count}.{'all' if is_final else 'started'}")
 
 
-def read_attempts(folder: Path, num_ranks: int, log: str) -> list[Attempt]:
+def read_attempts(folder: Path, num_ranks: int, log: str) -> list[ScriptAttempt]:
     """Return the attempts in which a rank has started; the run's clock starts with the first script.
 
     Args:
         log: what torchrun has printed.
     """
-    attempts: list[Attempt] = []
+    attempts: list[ScriptAttempt] = []
     statuses = [(int(rank), int(status)) for status, rank in _FAILED.findall(log)]
     began_s = None  # the host time at which the first attempt started
     for number in count():
@@ -152,7 +152,7 @@ def _list_events(events: Sequence[Events], kind: str) -> list[list[Any]]:
     return [event for journal in events for event in journal[kind]]
 
 
-def _read_spawns(folder: Path, number: int) -> Iterator[Attempt]:
+def _read_spawns(folder: Path, number: int) -> Iterator[ScriptAttempt]:
     """Yield an attempt for each spawn of a parent in which a rank has begun."""
     names = [path.name.split(".") for path in folder.glob(f"{number}.*.journal")]  # attempt.spawn.rank.journal
     spawns_and_ranks = sorted((int(spawn), int(rank)) for _, spawn, rank, _ in names)
@@ -170,7 +170,9 @@ def _read_spawns(folder: Path, number: int) -> Iterator[Attempt]:
             yield attempt
 
 
-def _add_final_records(attempt: Attempt, files: Sequence[RankFiles], events: Sequence[Events], start_s: float) -> None:
+def _add_final_records(
+    attempt: ScriptAttempt, files: Sequence[RankFiles], events: Sequence[Events], start_s: float
+) -> None:
     """Add the records that ranks write at their end, if all have ended without a failure."""
     if all(journal["finished"] for journal in events):
         finishes = [journal["finished"][0] for journal in events]
@@ -179,7 +181,7 @@ def _add_final_records(attempt: Attempt, files: Sequence[RankFiles], events: Seq
         _add_ledgers(attempt, [pickle.loads(rank_files.ledger.read_bytes()) for rank_files in files], start_s)
 
 
-def _build_attempt(events: Sequence[Events], start_s: float) -> Attempt:
+def _build_attempt(events: Sequence[Events], start_s: float) -> ScriptAttempt:
     """Return an attempt from the ranks' journals alone, with times that count from the host time `start_s`."""
     logged = next((journal["logged"] for journal in events if journal["logged"]), [])  # of the first rank that logs
     events_s: list[float] = []
@@ -187,7 +189,7 @@ def _build_attempt(events: Sequence[Events], start_s: float) -> Attempt:
     for journal in events:
         events_s += [time_s for time_s, *_ in chain.from_iterable(journal.values())]
         steps_s.append([time_s - start_s for (time_s,) in journal["stepped"]])
-    return Attempt(
+    return ScriptAttempt(
         end_s=max(events_s) - start_s,
         steps_s=last_of_all(steps_s),
         logged=[Logged(time_s - start_s, step, values) for time_s, step, values in logged],
@@ -206,7 +208,7 @@ def _find_failure(events: Sequence[Events], rank: int, status: int) -> Twinclock
     return failure_of(earliest_note)
 
 
-def _add_ledgers(attempt: Attempt, ledgers: Sequence[Ledger], start_s: float) -> None:
+def _add_ledgers(attempt: ScriptAttempt, ledgers: Sequence[Ledger], start_s: float) -> None:
     """Add how the ranks have spent their time, and replace the host's times of steps by those of their devices."""
     details = [ledger.details for ledger in ledgers if ledger.details is not None]
     attempt.steps_s = last_of_all([(rank_details.steps - start_s).tolist() for rank_details in details])

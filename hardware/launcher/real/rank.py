@@ -21,18 +21,25 @@ import torch.distributed as dist
 
 from hardware.launcher.common import wandb_calls
 from hardware.launcher.common.guard import descendants
-from hardware.launcher.common.options import Options
+from hardware.launcher.common.options import LaunchOptions
 from hardware.launcher.common.output import open_standard_streams
 from hardware.launcher.common.script import Script, exit_status, note_of, seed_rank
 from hardware.launcher.common.spawning import apply_changes, borrow_variables
-from hardware.launcher.common.steps import Steps, Stopped
+from hardware.launcher.common.steps import StepCounter, StepLimitReached
 from hardware.launcher.real.collectives import Collectives
 from hardware.launcher.real.files import RankFiles, RoleFiles, ScriptJob
-from hardware.launcher.real.spawns import STOP, Parent, Seat, needs_other_ranks, resolve_size, watch_groups
+from hardware.launcher.real.spawns import (
+    STOP,
+    RankArguments,
+    RecordingParent,
+    needs_other_ranks,
+    resolve_size,
+    watch_groups,
+)
 from hardware.real.backend import gloo_threads
 from hardware.real.timing.breakdown import Details, Ledger
 from hardware.real.timing.disturbance import TICK_S, CoreWatch
-from hardware.real.timing.meter import Meter
+from hardware.real.timing.meter import CommunicationMeter
 from hardware.real.timing.stopwatch import Stopwatch, stopwatch_of
 from hardware.real.workers.worker_process import keep_freed_memory
 from hardware.timeline import events_kept
@@ -94,7 +101,7 @@ class _Cores(CoreWatch):
         return own_s, 0.0  # no time is counted for a parent process
 
 
-class Recorder:
+class ScriptRecorder:
     """Records what the script of this process does from now on, and calls `after_step` at each step's end."""
 
     def __init__(self, job: ScriptJob, rank: int, files: RankFiles) -> None:
@@ -104,10 +111,10 @@ class Recorder:
         self.after_step: Callable[[], None] = lambda: None
         self._journal = os.open(files.journal, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         self._stopwatch = ScriptStopwatch()
-        self._meter = Meter(self._stopwatch)
+        self._meter = CommunicationMeter(self._stopwatch)
         self._meter.calls_left = self._kept = events_kept(int(os.environ.get("WORLD_SIZE", 1)))  # for the timeline
         self._collectives = Collectives(self._meter, rank, self._stopwatch.see)
-        self._steps = Steps(self._record_step, job.options.steps)
+        self._steps = StepCounter(self._record_step, job.options.steps)
         self._ends = array("d")  # the stopwatch's reading at the end of each step
         self._stopwatch.keep_readings(lambda: [self._ends])
         # (CPU seconds, bytes sent) at the end of the first step, at the end of the latest one, and at the start
@@ -155,7 +162,7 @@ class Recorder:
         self.after_step()
 
     def finish(self) -> None:
-        """Write the ledger, whose CPU time and bytes cover the same span as `Attempt.workers`."""
+        """Write the ledger, whose CPU time and bytes cover the same span as `ScriptAttempt.workers`."""
         meter = self._meter
         seconds = self._stopwatch.seconds
         device = self._stopwatch.device
@@ -193,13 +200,13 @@ def main() -> None:
     job = ScriptJob.read(folder)
     attempt = int(os.environ["TORCHELASTIC_RESTART_COUNT"])
     options = job.options
-    parent = Parent(folder, attempt, rank, is_alone=rank == 0, knows_rank=bool(options.rank_flag))
+    parent = RecordingParent(folder, attempt, rank, is_alone=rank == 0, knows_rank=bool(options.rank_flag))
     if not parent.is_needed():
         os._exit(0)  # rank 0 has turned out to be a parent, which starts all ranks itself
     seed_rank(options.seed, rank)
     recorder = _begin_recording(job, rank, RankFiles(folder, attempt, rank))
 
-    def record_forked_rank(seat: Seat) -> None:
+    def record_forked_rank(seat: RankArguments) -> None:
         recorder.close()
         _take_seat(seat, job)
 
@@ -217,15 +224,15 @@ def main() -> None:
 
 
 def arrive(*fields: Any) -> None:
-    """Set up a process that was spawned without a fork, before it imports the script; `fields` make its `Seat`."""
-    seat = Seat(*fields)
+    """Set up a process that was spawned without a fork, before it imports the script; `fields` are `RankArguments`."""
+    seat = RankArguments(*fields)
     job = ScriptJob.read(Path(seat.folder))
     seed_rank(job.options.seed, seat.rank, seat.number)
     _take_seat(seat, job)
     _make_script(job.options).prepare()
 
 
-def _take_seat(seat: Seat, job: ScriptJob) -> None:
+def _take_seat(seat: RankArguments, job: ScriptJob) -> None:
     """Begin to record in this spawned process, and wrap the `Process.run` that it is about to call."""
     apply_changes(seat.variables)
     saved_stderr = os.dup(2)
@@ -237,7 +244,7 @@ def _take_seat(seat: Seat, job: ScriptJob) -> None:
     def run_and_record(run: Callable[[], None]) -> None:
         try:
             run()
-        except Stopped:
+        except StepLimitReached:
             os.kill(seat.parent, STOP)
         except BaseException as error:
             if not isinstance(error, SystemExit) or exit_status(error):
@@ -255,7 +262,7 @@ def _take_seat(seat: Seat, job: ScriptJob) -> None:
     bootstrap_patch = patch(BaseProcess, "_bootstrap", begin)
 
 
-def _watch_first_group(seat: Seat, recorder: Recorder) -> None:
+def _watch_first_group(seat: RankArguments, recorder: ScriptRecorder) -> None:
     """Tell the other processes, at a spawned process's first group, whether its parent is a rank of torchrun."""
     files = RoleFiles(Path(seat.folder), seat.attempt)
     restore_variables = borrow_variables({} if seat.may_group else seat.inherited)
@@ -279,19 +286,19 @@ def _watch_first_group(seat: Seat, recorder: Recorder) -> None:
     watch_groups(note_group)
 
 
-def _make_script(options: Options) -> Script:
+def _make_script(options: LaunchOptions) -> Script:
     return Script(options.script, options.arguments_of_rank(), options.is_module)
 
 
-def _begin_recording(job: ScriptJob, rank: int, files: RankFiles) -> Recorder:
+def _begin_recording(job: ScriptJob, rank: int, files: RankFiles) -> ScriptRecorder:
     _redirect_output(job.outputs.get(rank))
     if job.cpus is not None:
         pin(job.cpus[rank % len(job.cpus)])
         keep_freed_memory()
-    return Recorder(job, rank, files)
+    return ScriptRecorder(job, rank, files)
 
 
-def _end_recording(recorder: Recorder, options: Options) -> None:
+def _end_recording(recorder: ScriptRecorder, options: LaunchOptions) -> None:
     recorder.finish()
     gloo_threads.release()
     if options.steps is not None and dist.is_initialized():  # a script that was stopped has not done it

@@ -18,11 +18,11 @@ from dataclasses import asdict
 from pathlib import Path
 
 from hardware.base import Hardware
-from hardware.launcher.common.attempt import Attempt
+from hardware.launcher.common.attempt import ScriptAttempt
 from hardware.launcher.common.guard import guarded
 from hardware.launcher.common.memory_guard import PREDICT_SIMULATED, MemoryGuard
-from hardware.launcher.common.options import Options
-from hardware.launcher.common.output import Output
+from hardware.launcher.common.options import LaunchOptions
+from hardware.launcher.common.output import CapturedOutput
 from hardware.launcher.real.files import ScriptJob, read_attempts
 from hardware.real.cores import cuda, simd
 from hardware.real.cores.idle_cores import put_idle_cores_first
@@ -42,7 +42,7 @@ _RENDEZVOUS_FLAGS = ("--standalone", "--rdzv-backend", "--rdzv-endpoint", "--mas
 _RANK_CODE = f"import sys; del sys.path[0]; {BEGIN}; from hardware.launcher.real.rank import main; main()"
 
 
-def check(hardware: Hardware, options: Options) -> list[str]:
+def check(hardware: Hardware, options: LaunchOptions) -> list[str]:
     """Refuse what cannot run under torchrun here, and return notes about the rest.
 
     Raises:
@@ -68,7 +68,7 @@ def check(hardware: Hardware, options: Options) -> list[str]:
     return hardware.check()
 
 
-def execute(hardware: Hardware, options: Options) -> list[Attempt]:
+def execute(hardware: Hardware, options: LaunchOptions) -> list[ScriptAttempt]:
     """Run a script that `check` has accepted, and return its attempts; the last one has the failure of the run."""
     assert isinstance(hardware, RealMachine | Gpus)
     num_ranks = hardware.workers_offered
@@ -78,14 +78,14 @@ def execute(hardware: Hardware, options: Options) -> list[Attempt]:
         streams = (sys.stdout, sys.stderr)
         outputs = {}
         for rank in options.shown(max(num_ranks, _MIN_RANKS)):
-            outputs[rank] = [stack.enter_context(closing(Output(rank, stream))) for stream in streams]
+            outputs[rank] = [stack.enter_context(closing(CapturedOutput(rank, stream))) for stream in streams]
         paths = {rank: (out.path, errors.path) for rank, (out, errors) in outputs.items()}
         cpus = _choose_cpus(hardware)
         ScriptJob(options, paths, cpus, everywhere=os.sched_getaffinity(0)).write(folder)
         all_outputs = [output for pair in outputs.values() for output in pair]
         status, stop_reason = _run_torchrun(hardware, options, folder, all_outputs)
         log = (folder / "log").read_text("utf-8", "replace")
-        attempts = read_attempts(folder, num_ranks, log) or [Attempt()]
+        attempts = read_attempts(folder, num_ranks, log) or [ScriptAttempt()]
     last = attempts[-1]
     last.failure = stop_reason or last.failure
     if status and last.failure is None:
@@ -119,7 +119,7 @@ def _make_environment(hardware: RealMachine | Gpus) -> dict[str, str]:
 
 
 def _run_torchrun(
-    hardware: RealMachine | Gpus, options: Options, folder: Path, outputs: Sequence[Output]
+    hardware: RealMachine | Gpus, options: LaunchOptions, folder: Path, outputs: Sequence[CapturedOutput]
 ) -> tuple[int | None, BaseException | None]:
     """Run torchrun to its end. Return its exit status, and the error or interrupt for which we ended it, or None."""
     user_flags = options.agent.flags

@@ -21,7 +21,7 @@ from torch.distributed import distributed_c10d as c10d
 
 from hardware.launcher.common import spawning
 from hardware.launcher.common.role import Role, Stage
-from hardware.launcher.common.steps import Stopped
+from hardware.launcher.common.steps import StepLimitReached
 from hardware.launcher.real.files import RankFiles, RoleFiles
 from harness.environment.patching import patch
 from harness.environment.system import SIGRTMAX
@@ -34,7 +34,7 @@ _LOOK_S = 0.02  # the time between two checks of the decision of rank 0
 _END_S = 30.0  # the time that stopped ranks get to end
 
 
-class Seat(NamedTuple):
+class RankArguments(NamedTuple):
     """The arguments with which a spawned process becomes a rank.
 
     Args:
@@ -87,7 +87,7 @@ class _Spawn:
         return any(rank_files.events()["stepped"] for rank_files in files)
 
 
-def needs_other_ranks(seat: Seat, size: int) -> bool:
+def needs_other_ranks(seat: RankArguments, size: int) -> bool:
     """Return whether a spawned process asks for a group that has the spawns of all of torchrun's ranks.
 
     That is so in a script whose ranks each train in a child process. The call waits until the parent has started a
@@ -132,7 +132,7 @@ def _wrap_to_report_size(
     return call
 
 
-class Parent:
+class RecordingParent:
     """Starts and records the ranks that a script spawns. Each of torchrun's ranks has one, even if it spawns none.
 
     Its `role` decides whether the script is a parent. `Role` documents `is_alone` and `knows_rank`.
@@ -164,7 +164,7 @@ class Parent:
             time.sleep(_LOOK_S)
         return True
 
-    def install(self, seated: Callable[[Seat], None], note: Callable[[str], None]) -> None:
+    def install(self, seated: Callable[[RankArguments], None], note: Callable[[str], None]) -> None:
         """Replace the calls that start processes or make groups, and in rank 0 those that make stores or sleep.
 
         Args:
@@ -234,7 +234,7 @@ class Parent:
     def _start_processes(
         self, of_torch: Callable[..., Any], fn: Any, args: Any = (), nprocs: int = 1, *more_args: Any, **options: Any
     ) -> Any:
-        """Replace `start_processes` of torch, which is `of_torch`, so that each process gets a `Seat`."""
+        """Replace `start_processes` of torch, which is `of_torch`, so that each process gets a `RankArguments`."""
         __tracebackhide__ = True  # from pytest
         may_group = spawning.may_make_group(fn, args)
         join = more_args[0] if more_args else options.pop("join", True)
@@ -262,7 +262,7 @@ class Parent:
             start(process)
 
     def _start_with_seat(self, process: BaseProcess, start: Callable[[BaseProcess], None]) -> None:
-        """Start a process as the next rank of the current spawn; it takes its `Seat` before it runs."""
+        """Start a process as the next rank of the current spawn; it takes its `RankArguments` before it runs."""
         spawn = self._spawn
         rank = len(spawn.processes)
         variables: dict[str, str | None] = dict.fromkeys(("RANK", "LOCAL_RANK", "ROLE_RANK"), str(rank))
@@ -273,7 +273,9 @@ class Parent:
         variables |= {name: value for name, value in script_changes.items() if name in variables}
         inherited = {name: os.environ.get(name) for name in variables} | spawning.read_place()
         location = str(self._folder), self._attempt, spawn.number, rank
-        seat = Seat(*location, variables, os.getpid(), inherited, spawn.may_group, int(self._environment["WORLD_SIZE"]))
+        seat = RankArguments(
+            *location, variables, os.getpid(), inherited, spawn.may_group, int(self._environment["WORLD_SIZE"])
+        )
         if (process._start_method or multiprocessing.get_start_method()) == "fork":
             process._bootstrap = partial(self._bootstrap_forked, process, seat)
             start(process)
@@ -297,7 +299,7 @@ class Parent:
             self._files.name_count(spawn.number, len(spawn.processes), is_final=True).touch()
         type(process).join(process, timeout)
 
-    def _bootstrap_forked(self, process: BaseProcess, seat: Seat, *arguments: Any, **options: Any) -> int:
+    def _bootstrap_forked(self, process: BaseProcess, seat: RankArguments, *arguments: Any, **options: Any) -> int:
         patch(BaseProcess, "start", _START)
         self.role.waiting.ignore_variables()
         self._seated(seat)
@@ -309,4 +311,4 @@ class Parent:
         give_up_s = time.monotonic() + _END_S
         for process in self._spawn.processes:
             process.join(max(0.0, give_up_s - time.monotonic()))
-        raise Stopped
+        raise StepLimitReached

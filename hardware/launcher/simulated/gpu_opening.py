@@ -21,7 +21,7 @@ from hardware.launcher.simulated.cuda import compiled_code, functions, patches, 
 from hardware.launcher.simulated.cuda.allocator import FusedMemory
 from hardware.launcher.simulated.cuda.driver import CUDA_VERSION, NCCL_VERSION, VISIBLE, Driver, make_counters
 from hardware.launcher.simulated.cuda.library import NoGpus, library
-from hardware.launcher.simulated.cuda.metering import Costs
+from hardware.launcher.simulated.cuda.metering import ChargingMode
 from hardware.launcher.simulated.cuda.stand_ins import nvidia_smi, packages
 from hardware.launcher.simulated.cuda.triton_kernels import hooks
 from hardware.launcher.simulated.ranks.device import RankAccelerator, RankHost
@@ -75,7 +75,7 @@ class Opening:
     def __init__(self, device: RankHost, compute: Compute) -> None:
         assert isinstance(device, RankAccelerator) and isinstance(compute, Roofline) and compute.gpu is not None
         self._device = device
-        self._costs = Costs(device, compute, compute.gpu, use=ctypes.c_bool(False))  # no GPU is in use yet
+        self._costs = ChargingMode(device, compute, compute.gpu, use=ctypes.c_bool(False))  # no GPU is in use yet
         self._until_open = ExitStack()  # the contexts that `open` leaves
         num_gpus = int(os.environ["LOCAL_WORLD_SIZE"])
         host = int(os.environ["GROUP_RANK"])

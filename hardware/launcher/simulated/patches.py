@@ -22,7 +22,7 @@ from hardware.launcher.simulated.gpu_opening import shared_by
 from hardware.launcher.simulated.ranks.store import FileStore, RankStore, TCPStore, passed_on
 from hardware.launcher.simulated.spawns.parent import NOT_A_RANK, Parent
 from hardware.launcher.simulated.timing import compiling, loading
-from hardware.launcher.simulated.virtual_time import Clock, RankClock, virtual_time
+from hardware.launcher.simulated.virtual_time import RankClock, TimeSource, virtual_time
 from hardware.simulated.torch_backend.process_group import BACKEND
 from hardware.simulated.torch_backend.torch_world import current_world
 from hardware.simulated.torch_tools.replaced import replaced
@@ -73,7 +73,7 @@ def _is_rank() -> bool:
     return _here.rank is not None
 
 
-def _get_clock() -> Clock | None:
+def _get_clock() -> TimeSource | None:
     return _here.clock or loading.worker_clock
 
 

@@ -22,11 +22,11 @@ from typing import Any, NoReturn
 import torch
 
 from hardware.launcher.common import wandb_calls
-from hardware.launcher.common.options import Options
+from hardware.launcher.common.options import LaunchOptions
 from hardware.launcher.common.output import open_standard_streams
 from hardware.launcher.common.role import START
 from hardware.launcher.common.script import Script, note_of, seed_rank
-from hardware.launcher.common.steps import Steps
+from hardware.launcher.common.steps import StepCounter
 from hardware.launcher.simulated import debugger, dtensor_speed, patches
 from hardware.launcher.simulated.cuda import torch_fakes
 from hardware.launcher.simulated.cuda.advice import advice
@@ -77,7 +77,7 @@ class Life:
     """
 
     simulation: Simulation
-    options: Options
+    options: LaunchOptions
     environments: list[dict[str, str]]
     identity: Mapping[str, Any]
     debugged: int
@@ -160,7 +160,7 @@ class Life:
         activity.pay = partial(device.charge, 0.0)  # charges the seconds that were deferred or measured
         activity.measure = self.simulation.machine.compute.meter()
         dtensor_speed.speed_up()
-        Steps(partial(_end_step, engine, parent), options.steps)
+        StepCounter(partial(_end_step, engine, parent), options.steps)
         tags = ["simulated", "fake"] if options.fake else ["simulated"]
         marks = wandb_calls.Marks(tags, self.identity, lambda: self.start_s + engine.now_s())
         wandb_calls.listen(lambda values: engine.tell("logged", engine.now_s(), values), marks)

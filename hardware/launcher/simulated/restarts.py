@@ -14,21 +14,21 @@ import sys
 from collections.abc import Mapping
 from typing import Any
 
-from hardware.launcher.common.attempt import Attempt
-from hardware.launcher.common.options import Options
+from hardware.launcher.common.attempt import ScriptAttempt
+from hardware.launcher.common.options import LaunchOptions
 from hardware.launcher.simulated.run import attempt, later
 from hardware.simulated.machine import Simulated
 from harness.errors import WorkerFailed
 
 
-def execute(hardware: Simulated, options: Options, identity: Mapping[str, Any]) -> list[Attempt]:
+def execute(hardware: Simulated, options: LaunchOptions, identity: Mapping[str, Any]) -> list[ScriptAttempt]:
     """Run a script until it ends well or no restart is left; the last attempt has the failure of the run.
 
     Args:
         identity: describes the run to readers of the script's own W&B runs.
     """
     agent = options.agent
-    attempts = list[Attempt]()
+    attempts = list[ScriptAttempt]()
     start_s = 0.0
     num_counts = (options.num_nodes or 1) if agent.is_elastic else 1  # static agents all share the count at index 0
     restarts = [0] * num_counts

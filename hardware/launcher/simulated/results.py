@@ -7,15 +7,15 @@ from functools import partial
 from typing import Any
 
 from hardware.base import WorkerReport
-from hardware.launcher.common.attempt import Attempt, last_of_all, measured
+from hardware.launcher.common.attempt import ScriptAttempt, last_of_all, measured
 from hardware.launcher.simulated.ranks.proxy import Proxy
-from hardware.simulated.devices.account import Split
+from hardware.simulated.devices.account import TimeSplit
 from hardware.simulated.execution.timeline import workers_of
 from hardware.simulated.machine import Simulation
 from hardware.timeline import write
 
 
-def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) -> Attempt:
+def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) -> ScriptAttempt:
     """Return the attempt that a simulation has ended with.
 
     Args:
@@ -31,7 +31,7 @@ def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) 
         notes += proxy.told.get("notes", ())
     logged = next((proxy.logged for proxy in proxies if proxy.logged), [])  # the W&B rows of the first rank that logs
     accounts = [place.timelines.account for place in places]
-    attempt = Attempt(
+    attempt = ScriptAttempt(
         failure=simulation.failure,
         end_s=max(place.finish_s for place in places),
         steps_s=last_of_all(steps_s),
@@ -61,10 +61,10 @@ def _merge_reads(reports: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     return list(reads.values())
 
 
-def _add_workers(attempt: Attempt, simulation: Simulation, proxies: Sequence[Proxy]) -> None:
+def _add_workers(attempt: ScriptAttempt, simulation: Simulation, proxies: Sequence[Proxy]) -> None:
     """Add how each rank has spent the measured span of time, and how much of the communication was hidden."""
     begin_s, end_s = measured(attempt.steps_s, attempt.end_s)
-    splits: list[Split] = []
+    splits: list[TimeSplit] = []
     for place, proxy in zip(simulation.places, proxies, strict=True):
         account = place.timelines.account
         until_s = min(max(place.finish_s, begin_s), end_s)  # the rank's end, clipped to the span

@@ -64,7 +64,7 @@ def _caller_has_virtual_time(depth: int) -> bool:
     return has_virtual_time(frame.f_code.co_filename)
 
 
-class Clock(Protocol):
+class TimeSource(Protocol):
     """The clock behind the functions of `time`; `RankClock` documents the methods."""
 
     def now_s(self) -> float: ...  # noqa: D102
@@ -107,14 +107,14 @@ class RankClock:
 
 
 @contextmanager
-def virtual_time(clock_of_process: Callable[[], Clock | None]) -> Iterator[None]:
+def virtual_time(clock_of_process: Callable[[], TimeSource | None]) -> Iterator[None]:
     """Replace the functions that read time in this block, for the ranks that are forked in it.
 
     Args:
         clock_of_process: returns the clock of the calling process, or None if it keeps this machine's.
     """
 
-    def clock() -> Clock:
+    def clock() -> TimeSource:
         process_clock = clock_of_process()
         assert process_clock is not None
         return process_clock

@@ -7,7 +7,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
-from hardware.real.backend.libraries import Gloo
+from hardware.real.backend.libraries import GlooLibrary
 from hardware.real.backend.metered_group import GroupOptions, MeteredGroup
 
 PATIENCE = timedelta(days=7)  # a worker waits while another one evaluates; if that worker dies, the run ends sooner
@@ -18,7 +18,7 @@ class AsideGroup:
 
     def __init__(self, store: dist.Store, rank: int, size: int, address: str) -> None:
         options = GroupOptions(dist.PrefixStore("aside", store), rank, size, "aside", PATIENCE)
-        self._gloo = Gloo(options, PATIENCE, address)
+        self._gloo = GlooLibrary(options, PATIENCE, address)
 
     def all_reduce(self, tensor: torch.Tensor, operation: Any, may_use_nccl: bool) -> None:
         """Reduce a contiguous tensor in place.

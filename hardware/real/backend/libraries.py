@@ -56,7 +56,7 @@ class Library:
         return getattr(self.group if name.endswith(("single_coalesced", "gather_coalesced")) else self.backend, name)
 
 
-class Gloo(Library):
+class GlooLibrary(Library):
     """Gloo, which listens at an address. The constructor waits for all ranks of the group."""
 
     def __init__(self, options: Any, timeout: timedelta, address: str) -> None:
@@ -81,8 +81,8 @@ def request_early_connections() -> None:
     """Let NCCL connect all its algorithms when it creates a communicator, unless the user has chosen otherwise.
 
     From 2.22 on, NCCL connects each algorithm (rings, trees, NVLS) at its first use (`runtimeConn` in src/init.cc and
-    src/enqueue.cc). `Nccl.connect` reduces one element, but a large gradient may take another algorithm, which would
-    then connect on the clock. Our variable would override NCCL's files (src/misc/param.cc), so look there first.
+    src/enqueue.cc). `NcclLibrary.connect` reduces one element, but a large gradient may take another algorithm, which
+    would then connect on the clock. Our variable would override NCCL's files (src/misc/param.cc), so look there first.
     """
     for file in (os.environ.get("NCCL_CONF_FILE") or os.path.expanduser("~/.nccl.conf"), "/etc/nccl.conf"):
         with suppress(OSError):
@@ -101,7 +101,7 @@ def pose_as_host(rank: int) -> None:
     os.environ |= {"NCCL_HOSTID": f"twinclock-{rank}", "NCCL_NET": "Socket", "NCCL_MNNVL_ENABLE": "0"}
 
 
-class Nccl(Library):
+class NcclLibrary(Library):
     """NCCL on one GPU, with a communicator for the group and one for each pair that exchanges single messages.
 
     Up to torch 2.15, `ProcessGroupNCCL` creates the pairs' communicators itself. It is not bound to the device (torch's

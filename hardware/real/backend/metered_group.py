@@ -2,7 +2,8 @@
 
 Unmodified code (`dist.all_reduce`, DistributedDataParallel, FSDP) runs on it. The calls below are timed, and all others
 pass through untimed. Nearly all timed calls lead to `_start_collective` or `_start_message`. Each operation gets a row
-in a log of the `Meter`, and the number `place` identifies that row. `breakdown.py` matches the logs of all ranks.
+in a log of the `CommunicationMeter`, and the number `place` identifies that row. `breakdown.py` matches the logs of all
+ranks.
 
 Workers on the CPUs of one host may pass most operations through shared memory instead (`hardware/real/transport`).
 An NCCL group also has a gloo group, for tensors on the CPU and for messages that NCCL cannot carry (`routes.py`).
@@ -32,12 +33,12 @@ from hardware import python_groups, routes
 from hardware.python_groups import unwrap_tensors
 from hardware.real.backend import gloo_threads, staging
 from hardware.real.backend.arguments import count_bytes, is_on_cpu
-from hardware.real.backend.libraries import LOOPBACK, Connections, Gloo, Nccl
+from hardware.real.backend.libraries import LOOPBACK, Connections, GlooLibrary, NcclLibrary
 from hardware.real.backend.metered_work import MeteredWork, keep_works_of_reducers, record_stalls
-from hardware.real.timing.meter import ANYONE, Log, Meter
+from hardware.real.timing.meter import ANYONE, CommunicationMeter, Log
 from hardware.real.timing.stopwatch import stopwatch_of
 from hardware.real.transport.group import SharedGroup
-from hardware.real.transport.progress import Progress
+from hardware.real.transport.progress import ProgressEngine
 from harness.core.contract.timekeeping import NO_UNTIMED_MESSAGES
 from harness.errors import UserError
 
@@ -81,13 +82,13 @@ class MeteredGroup(dist.ProcessGroup):
     def __init__(
         self,
         options: Any,
-        meter: Meter,
+        meter: CommunicationMeter,
         timeout_s: float,
         device: torch.device,
         name: str,
         address: str = LOOPBACK,
         connections: Connections = NO_CONNECTIONS,
-        progress: Progress | None = None,
+        progress: ProgressEngine | None = None,
     ) -> None:
         super().__init__(options.group_rank, options.group_size)
         timeout = min(options.timeout, timedelta(seconds=timeout_s))
@@ -103,11 +104,11 @@ class MeteredGroup(dist.ProcessGroup):
         self._routes = routes.Routes(connections.pairs if name == "nccl" else (), ranks, options.group_rank)
 
         # Connect the ranks: always over gloo, and also over NCCL or shared memory if the group uses them.
-        self.nccl: Nccl | None = None
+        self.nccl: NcclLibrary | None = None
         with connections.untimed() if name == "nccl" else nullcontext():
-            self._gloo = Gloo(options, timeout, address)
+            self._gloo = GlooLibrary(options, timeout, address)
             if name == "nccl":
-                self.nccl = Nccl(options, timeout, device)
+                self.nccl = NcclLibrary(options, timeout, device)
                 batched = routes.Routes(connections.batched_pairs, ranks, options.group_rank)
                 self.nccl.connect(self._routes.direct_peers, batched.direct_peers)
         gloo_threads.arrange_new()  # gives the threads that gloo has just started the scheduling policy of the others
@@ -409,10 +410,10 @@ def init_metered_group(
     name: str,
     address: str = LOOPBACK,
     connections: Connections = NO_CONNECTIONS,
-    progress: Progress | None = None,
-) -> Meter:
+    progress: ProgressEngine | None = None,
+) -> CommunicationMeter:
     """Make a `MeteredGroup` the default process group, and return the meter that it shares with all later groups."""
-    meter = Meter(stopwatch_of(device, name))
+    meter = CommunicationMeter(stopwatch_of(device, name))
     if device.type == "cuda" and name == "nccl":
         meter.stream = torch.cuda.current_stream(device)
     record_stalls(meter)

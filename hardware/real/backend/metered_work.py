@@ -17,7 +17,7 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
-from hardware.real.timing.meter import Log, Meter
+from hardware.real.timing.meter import CommunicationMeter, Log
 from hardware.real.transport.handle import Handle
 from harness.environment.patching import patch
 
@@ -27,7 +27,7 @@ _patches = ExitStack()  # holds the replacements of torch's waiting functions; c
 class MeteredWork(dist.Work):
     """Wraps the handle of an asynchronous operation, and times its `wait`. `place` identifies its row in `log`."""
 
-    def __init__(self, work: dist.Work | Handle, meter: Meter, log: Log, place: int) -> None:
+    def __init__(self, work: dist.Work | Handle, meter: CommunicationMeter, log: Log, place: int) -> None:
         super().__init__()
         self._work = work
         self._meter = meter
@@ -90,7 +90,7 @@ def keep_works_of_reducers() -> None:
     patch(dist.Reducer, "_set_forward_pass_work_handle", keep)
 
 
-def record_stalls(meter: Meter) -> None:
+def record_stalls(meter: CommunicationMeter) -> None:
     """Wrap torch's waiting functions, so that they record this process's stalls in `meter` and in no earlier one."""
     stop_recording_stalls()
 
@@ -117,7 +117,7 @@ def stop_recording_stalls() -> None:
     _patches.close()
 
 
-def _wrap_wait(meter: Meter, owner: Any, name: str, may_stall: Callable[..., bool]) -> None:
+def _wrap_wait(meter: CommunicationMeter, owner: Any, name: str, may_stall: Callable[..., bool]) -> None:
     """Record as stalls the calls of a function for whose arguments `may_stall` is true."""
     wait = getattr(owner, name)
 

@@ -26,7 +26,7 @@ RETRY_S = 0.001  # the pause after the kernel has refused a wait
 OFFSET_BYTES = 7  # bytes of the hash of a lock's name; two locks with equal hashes would merely exclude each other
 
 
-class Locks(Protocol):
+class NamedLocks(Protocol):
     """Locks that are identified by name."""
 
     def try_acquire(self, name: str) -> bool:
@@ -40,7 +40,7 @@ class Locks(Protocol):
 
 
 @contextmanager
-def held(locks: Locks, name: str, who: str, waits: Waits) -> Iterator[None]:
+def held(locks: NamedLocks, name: str, who: str, waits: Waits) -> Iterator[None]:
     """Hold a lock in this thread until the context ends.
 
     Args:

@@ -6,14 +6,14 @@ from typing import override
 
 import torch
 
-from hardware.real.timing.meter import Log, Meter
+from hardware.real.timing.meter import CommunicationMeter, Log
 from harness.core.contract.host_memory import HostMemory
 
 
 class MeteredHostMemory(HostMemory):
     """Logs each read and update as a collective of this rank alone, with no payload."""
 
-    def __init__(self, meter: Meter, rank: int) -> None:
+    def __init__(self, meter: CommunicationMeter, rank: int) -> None:
         self._meter = meter
         self._name = f"host memory of rank {rank}"
 

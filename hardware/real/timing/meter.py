@@ -82,7 +82,7 @@ class Log:
         self.num_dropped = self._first_new - len(self.times)
 
 
-class Meter:
+class CommunicationMeter:
     """Records the times and the payload of one worker's communication, in all its groups.
 
     Create it in the thread that trains. Other threads may start operations, too; those that they wait for are

@@ -65,7 +65,7 @@ class SettledStopwatch(Stopwatch):
         return time.perf_counter()
 
 
-class Event(Protocol):
+class TimingEvent(Protocol):
     """A CUDA event that measures time."""
 
     def query(self) -> bool:
@@ -91,9 +91,9 @@ class StreamStopwatch(Stopwatch):
 
     def __init__(
         self,
-        record: Callable[[], Event],
+        record: Callable[[], TimingEvent],
         settle: Callable[[], None],
-        record_aside: Callable[[], Event | None] | None = None,
+        record_aside: Callable[[], TimingEvent | None] | None = None,
     ) -> None:
         self._record = record
         self._settle = settle
@@ -103,7 +103,7 @@ class StreamStopwatch(Stopwatch):
         self._num_known = 0  # a reading is the number of its event; the readings below this one have their times
         self._most_notes = NEW_READINGS  # the length of `_notes` at which unused readings are forgotten next
         self._holders: list[Callable[[], Iterable[array]]] = []  # each returns readings that are still needed
-        self._pending: deque[Event] = deque()  # the events of later readings, whose times are not known yet
+        self._pending: deque[TimingEvent] = deque()  # the events of later readings, whose times are not known yet
         self._noting = Lock()
         self._base, self._base_s = self._record_on_idle_device()  # times are measured from this event of known time
         # at each comparison: the device's time, and the offset of the host's clock
@@ -165,7 +165,7 @@ class StreamStopwatch(Stopwatch):
         self._compared_s = [self._compared_s[index] for index in needed]
         self._offsets_s = [self._offsets_s[index] for index in needed]
 
-    def _record_on_idle_device(self) -> tuple[Event, float]:
+    def _record_on_idle_device(self) -> tuple[TimingEvent, float]:
         """Synchronize the device; return an event and its host time, from the quickest of a few tries."""
         self._settle()
         tries = []
@@ -188,7 +188,7 @@ class StreamStopwatch(Stopwatch):
             self._collect_completed()  # so that later times are measured from a recent event
             self._compare(event, before_s + width_s / 2)
 
-    def _compare(self, event: Event, host_s: float) -> None:
+    def _compare(self, event: TimingEvent, host_s: float) -> None:
         """Record the host time of a completed event, as a comparison of the two clocks."""
         device_s = self._base_s + self._base.elapsed_time(event) * 1e-3
         since_s = device_s - self._compared_s[-1]

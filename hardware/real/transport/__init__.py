@@ -7,7 +7,7 @@
 - `progress`: which thread moves an `operation` on, and how it waits. Ranks wake each other with `doorbells`.
 - `buffers`: tensors as bytes, and the arithmetic of reductions.
 
-An `Operation` is a collective or a message that has begun, and each process has one `Progress` with all that are
+An `Operation` is a collective or a message that has begun, and each process has one `ProgressEngine` with all that are
 pending. A group's `Board` has *slots* for each rank. In a *round*, every rank fills its slot, and then reads those of
 the others. A message passes through the slots of its sender's *outbox*. Slots, mail and doorbells are shared, and the
 objects of these names are only one rank's access to them.

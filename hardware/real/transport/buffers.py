@@ -59,7 +59,7 @@ class Buffers:
 
 
 @dataclass(frozen=True, eq=False)
-class Reduction:
+class TypedReduction:
     """A reduce operator for one dtype.
 
     Args:
@@ -113,10 +113,10 @@ class Reduction:
 
 
 @cache
-def find_reduction(operator: Any, dtype: torch.dtype) -> Reduction | None:
+def find_reduction(operator: Any, dtype: torch.dtype) -> TypedReduction | None:
     """Return the reduction for a member of `ReduceOp.RedOpType`; None if there is none for this dtype."""
     function = (_FOR_FLOATS if dtype in _FLOATS else _FOR_INTEGERS).get(operator.name)
     if function is None or dtype not in DTYPES:
         return None
     library = torch if DTYPES[dtype] is None else np
-    return Reduction(f"{operator.name} of {dtype}", dtype, getattr(library, function), operator.name == "AVG")
+    return TypedReduction(f"{operator.name} of {dtype}", dtype, getattr(library, function), operator.name == "AVG")

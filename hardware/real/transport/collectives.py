@@ -10,8 +10,8 @@ from collections.abc import Iterator, Sequence
 
 from hardware.real.cores.segment import round_up
 from hardware.real.transport.board import SLOT_BYTES, Board, Wait, make_label
-from hardware.real.transport.buffers import MANY_TERMS, Reduction
-from hardware.real.transport.messages import Channel, Message, Messages
+from hardware.real.transport.buffers import MANY_TERMS, TypedReduction
+from hardware.real.transport.messages import Channel, MessageOperation, PendingMessages
 
 Steps = Iterator[Wait]  # a running collective
 ROUND_BYTES = 128 << 10  # reading this many bytes takes about as long as a further round
@@ -24,12 +24,12 @@ def takes_one_round(num_ranks: int, size_bytes: int) -> bool:
     return size_bytes <= SLOT_BYTES and extra_bytes <= ROUND_BYTES
 
 
-def label_all_reduce(reduction: Reduction, size_bytes: int) -> bytes:
+def label_all_reduce(reduction: TypedReduction, size_bytes: int) -> bytes:
     """Return the label of an all-reduce's rounds."""
     return make_label(f"all_reduce ({reduction.name}, {size_bytes} bytes)")
 
 
-def all_reduce(board: Board, data: memoryview, reduction: Reduction) -> Steps:
+def all_reduce(board: Board, data: memoryview, reduction: TypedReduction) -> Steps:
     """Reduce data in place.
 
     A small chunk takes one round, after which every rank reduces the chunks of all ranks itself. A large chunk takes
@@ -73,7 +73,7 @@ def all_gather(board: Board, results: Sequence[memoryview], data: memoryview) ->
             result[begin : begin + length] = slot[:length]
 
 
-def reduce_scatter(board: Board, result: memoryview, parts: Sequence[memoryview], reduction: Reduction) -> Steps:
+def reduce_scatter(board: Board, result: memoryview, parts: Sequence[memoryview], reduction: TypedReduction) -> Steps:
     """Reduce `parts[r]` of all ranks into the `result` of rank r. The parts have equal sizes."""
     label = make_label(f"reduce_scatter ({reduction.name}, {len(result)} bytes)")
     chunk_bytes = SLOT_BYTES // board.size // _ALIGNMENT * _ALIGNMENT  # a slot holds one aligned chunk of every part
@@ -88,7 +88,7 @@ def reduce_scatter(board: Board, result: memoryview, parts: Sequence[memoryview]
         reduction.reduce_rows(board.tables[side, :, board.rank * length : (board.rank + 1) * length], chunk)
 
 
-def broadcast(messages: Messages, channel: Channel, ranks: Sequence[int], place: int, data: memoryview) -> Steps:
+def broadcast(messages: PendingMessages, channel: Channel, ranks: Sequence[int], place: int, data: memoryview) -> Steps:
     """Pass data down a binomial tree of messages. As with gloo, a rank waits only for its parent and its children.
 
     Args:
@@ -98,14 +98,14 @@ def broadcast(messages: Messages, channel: Channel, ranks: Sequence[int], place:
     # Clearing the highest bit of an index gives its parent. So 1 gets the data from 0, and sends it to 3, 5, 9...
     level = place.bit_length()
     if place > 0:
-        receive = Message(data, ranks[place - 2 ** (level - 1)], channel)
+        receive = MessageOperation(data, ranks[place - 2 ** (level - 1)], channel)
         messages.receive(receive)
         yield receive.list_awaited
         if receive.error is not None or receive.copied_bytes != len(data):
             sizes = f"rank {ranks[place]} has {len(data)} bytes, and rank {receive.peer} has not"
             raise RuntimeError(f"ranks disagree on a broadcast: {sizes}; give all the same size and dtype")
     children = [place + 2**exponent for exponent in range(level, len(ranks).bit_length())]
-    sends = [Message(data, ranks[child], channel) for child in children if child < len(ranks)]
+    sends = [MessageOperation(data, ranks[child], channel) for child in children if child < len(ranks)]
     for send in sends:
         messages.send(send)
     for send in sends:

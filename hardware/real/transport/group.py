@@ -20,14 +20,14 @@ from hardware.real.transport.board import Board, count_board_bytes, make_label
 from hardware.real.transport.buffers import DTYPES, Buffers, find_reduction, view_address
 from hardware.real.transport.collectives import Steps
 from hardware.real.transport.handle import Handle
-from hardware.real.transport.messages import Message
-from hardware.real.transport.progress import Collective, Progress
+from hardware.real.transport.messages import MessageOperation
+from hardware.real.transport.progress import CollectiveOperation, ProgressEngine
 from hardware.real.transport.short_sum import ShortSum
 
 BROADCAST_TAG = -1  # users' tags are not negative
 # `Steps` is a generator that runs a collective, and yields whenever it must wait for other ranks.
 Plan = tuple[Steps, list[Tensor]] | None  # a collective's steps and its outputs; None if gloo is to run it
-_DONE = Collective(group=0, steps=iter(()), timeout_s=0.0)  # stands for any collective that has ended at once
+_DONE = CollectiveOperation(group=0, steps=iter(()), timeout_s=0.0)  # stands for any collective that has ended at once
 _DONE.finish()
 
 
@@ -39,7 +39,7 @@ class SharedGroup:
         timeout_s: the time after which a wait for other ranks fails.
     """
 
-    def __init__(self, progress: Progress, gloo: Any, timeout_s: float) -> None:
+    def __init__(self, progress: ProgressEngine, gloo: Any, timeout_s: float) -> None:
         self._progress = progress
         self._timeout_s = timeout_s
         self._rank = gloo.rank()
@@ -63,7 +63,7 @@ class SharedGroup:
         if not (is_valid_peer and tag >= 0 and _is_one_block(tensors)):
             return None
         data = view_address(tensors[0].data_ptr(), tensors[0].nbytes, tensors[0])
-        message = Message(data, None if peer is None else self._members[peer], (self._number, tag))
+        message = MessageOperation(data, None if peer is None else self._members[peer], (self._number, tag))
         message.timeout_s = self._timeout_s
         self._progress.start_message(message, sends)
         return Handle(self._progress, message, tensors, self._members)
@@ -99,7 +99,7 @@ class SharedGroup:
 
         future.add_done_callback(release)
 
-    def _start_short_sum(self, tensors: list[Tensor], opts: Any, blocks: bool) -> Collective | None:
+    def _start_short_sum(self, tensors: list[Tensor], opts: Any, blocks: bool) -> CollectiveOperation | None:
         """Begin an all-reduce by the shortcut of `short_sum.py`; return None if that does not apply."""
         if not _is_one_block(tensors):
             return None
@@ -113,10 +113,12 @@ class SharedGroup:
             remaining_steps = short_sum.begin(self._progress, tensor)
             return _DONE if remaining_steps is None else self._start_steps(remaining_steps, opts, blocks)
 
-    def _start_steps(self, steps: Steps, opts: Any, blocks: bool) -> Collective:
+    def _start_steps(self, steps: Steps, opts: Any, blocks: bool) -> CollectiveOperation:
         """Put a collective into its group's queue. The caller holds the lock."""
         caller_timeout_s = opts.timeout.total_seconds()  # negative unless the caller has set it
-        collective = Collective(self._number, steps, caller_timeout_s if caller_timeout_s > 0 else self._timeout_s)
+        collective = CollectiveOperation(
+            self._number, steps, caller_timeout_s if caller_timeout_s > 0 else self._timeout_s
+        )
         if blocks:
             self._progress.run_locked(collective)
         else:
@@ -232,7 +234,7 @@ def _prepare_short_sum(board: Board, address: int, size_bytes: int, dtype: torch
     return None
 
 
-def _allocate_board(progress: Progress, size_bytes: int) -> int:
+def _allocate_board(progress: ProgressEngine, size_bytes: int) -> int:
     """Append memory to the run's segment, and return its offset. Other groups may be doing the same."""
     segment = progress.segment.reopen()
     try:

@@ -7,9 +7,9 @@ from datetime import timedelta
 
 import torch
 
-from hardware.real.transport.messages import Message
+from hardware.real.transport.messages import MessageOperation
 from hardware.real.transport.operation import Operation
-from hardware.real.transport.progress import SPIN_S, Progress, describe_timeout
+from hardware.real.transport.progress import SPIN_S, ProgressEngine, describe_timeout
 
 
 class Handle:
@@ -24,7 +24,7 @@ class Handle:
     _trigger: torch.futures.Future | None = None  # setting its result completes `_future`; None once that is under way
 
     def __init__(
-        self, progress: Progress, operation: Operation, outputs: list[torch.Tensor], members: Sequence[int]
+        self, progress: ProgressEngine, operation: Operation, outputs: list[torch.Tensor], members: Sequence[int]
     ) -> None:
         self._progress = progress
         self._operation = operation
@@ -45,7 +45,7 @@ class Handle:
         operation = self._operation
         longest_s = timeout.total_seconds() if timeout else math.inf
         if not operation.is_done:
-            if isinstance(operation, Message) and not timeout:
+            if isinstance(operation, MessageOperation) and not timeout:
                 operation.deadline_s = time.perf_counter() + operation.timeout_s
             self._progress.wait(operation, longest_s)
         if not operation.is_done:
@@ -76,7 +76,7 @@ class Handle:
 
     def source_rank(self) -> int:
         """Return the rank in the group that has sent the message."""
-        assert isinstance(self._operation, Message)
+        assert isinstance(self._operation, MessageOperation)
         return self._members.index(self._operation.peer)
 
     _source_rank = source_rank  # torch's `recv` calls it by this name
@@ -100,7 +100,7 @@ class Handle:
             RuntimeError: for a message, as with gloo.
         """
         operation = self._operation
-        if isinstance(operation, Message):
+        if isinstance(operation, MessageOperation):
             raise RuntimeError("a send or a receive has no future: call wait() on its handle")
         if self._future is not None:
             return self._future

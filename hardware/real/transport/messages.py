@@ -32,7 +32,7 @@ _CHUNK, _TAKEN = range(2)  # the kinds: the sender has filled a slot, or the rec
 Channel = tuple[int, int]  # the number of a group, and a tag
 
 
-class Message(Operation):
+class MessageOperation(Operation):
     """A send or a receive.
 
     Args:
@@ -60,7 +60,7 @@ class Message(Operation):
 class _Arrival:
     """A message of another rank that has been announced and not yet read to its end."""
 
-    receive: Message | None = None
+    receive: MessageOperation | None = None
 
     def __init__(self, source: int, number: int, size_bytes: int) -> None:
         self.source = source
@@ -69,7 +69,7 @@ class _Arrival:
         self.slots: list[int] = []
 
 
-class Messages:
+class PendingMessages:
     """The pending messages of one rank, in all its groups. `memory` has the outboxes of all ranks. No method waits."""
 
     def __init__(self, memory: mmap.mmap, mail: Mail, rank: int) -> None:
@@ -80,12 +80,12 @@ class Messages:
         self._numbers = count(1)
         self._last_sent: dict[int, int] = {}  # the number of the last message, by receiver
         self._last_seen: dict[int, int] = {}  # the same, by sender
-        self._sends: dict[int, Message] = {}  # the unfinished sends, by the serial number of their message
-        self._flowing_out: dict[int, Message] = {}  # those of them whose receive is known to be posted
+        self._sends: dict[int, MessageOperation] = {}  # the unfinished sends, by the serial number of their message
+        self._flowing_out: dict[int, MessageOperation] = {}  # those of them whose receive is known to be posted
         self._arrivals: dict[tuple[int, int], _Arrival] = {}  # by sender and number
         self._num_flowing_in = 0  # the number of arrivals that are matched with a receive
         self._unmatched_arrivals: dict[Channel, list[_Arrival]] = {}
-        self._unmatched_receives: dict[Channel, list[Message]] = {}
+        self._unmatched_receives: dict[Channel, list[MessageOperation]] = {}
 
     def find_need(self) -> int:
         """Return when to wake the progress thread (`doorbells.NEED`): at once if a transfer depends on this rank."""
@@ -93,7 +93,7 @@ class Messages:
             return AT_ONCE
         return ON_DEMAND if self._sends or self._unmatched_receives else NEVER
 
-    def send(self, message: Message) -> None:
+    def send(self, message: MessageOperation) -> None:
         """Begin a send."""
         target = message.peer
         assert target is not None
@@ -107,7 +107,7 @@ class Messages:
         else:
             self._sends[number] = message
 
-    def receive(self, message: Message) -> None:
+    def receive(self, message: MessageOperation) -> None:
         """Begin a receive."""
         for arrival in self._unmatched_arrivals.get(message.channel, ()):
             if message.peer in (None, arrival.source):
@@ -133,7 +133,7 @@ class Messages:
                 del self._sends[number], self._flowing_out[number]
                 message.finish()
 
-    def _write_chunks(self, number: int, message: Message, spared_slots: int) -> None:
+    def _write_chunks(self, number: int, message: MessageOperation, spared_slots: int) -> None:
         """Copy further chunks of a send into the outbox and announce them, leaving `spared_slots` slots free."""
         data = message.data
         while message.copied_bytes < len(data) and message.num_chunks < WINDOW and len(self._free) > spared_slots:
@@ -143,7 +143,7 @@ class Messages:
             message.copied_bytes += len(chunk)
             self._announce_chunk(number, message, slot)
 
-    def _announce_chunk(self, number: int, message: Message, slot: int) -> None:
+    def _announce_chunk(self, number: int, message: MessageOperation, slot: int) -> None:
         assert message.peer is not None
         message.num_chunks += 1
         self._mail.send(message.peer, (_CHUNK, number, slot, len(message.data), *message.channel))
@@ -175,7 +175,7 @@ class Messages:
                 return
         self._unmatched_arrivals.setdefault(channel, []).append(arrival)
 
-    def _match(self, arrival: _Arrival, message: Message) -> None:
+    def _match(self, arrival: _Arrival, message: MessageOperation) -> None:
         arrival.receive = message
         message.peer = arrival.source
         self._num_flowing_in += 1
@@ -184,7 +184,7 @@ class Messages:
             message.finish(RuntimeError(f"ranks disagree on a message: {sizes}; give both the same size and dtype"))
         self._read_chunks(arrival, message)
 
-    def _read_chunks(self, arrival: _Arrival, message: Message) -> None:
+    def _read_chunks(self, arrival: _Arrival, message: MessageOperation) -> None:
         """Copy the announced chunks into the receive's buffer, give their slots back, and end it after the last one."""
         for slot in arrival.slots:
             if slot != NO_SLOT:

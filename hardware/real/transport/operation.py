@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 
 
 class Operation:
-    """A pending or finished operation. It changes only under the lock of `Progress`.
+    """A pending or finished operation. It changes only under the lock of `ProgressEngine`.
 
     Attributes:
         is_done: whether it has ended, with or without an error.

@@ -36,7 +36,7 @@ from hardware.real.transport.doorbells import (
     yield_core,
 )
 from hardware.real.transport.mail import Mail, count_mail_bytes
-from hardware.real.transport.messages import OUTBOX_BYTES, Message, Messages
+from hardware.real.transport.messages import OUTBOX_BYTES, MessageOperation, PendingMessages
 from hardware.real.transport.operation import Operation
 
 PATIENCE_S = 1e-4  # about what it costs to wake a thread
@@ -46,7 +46,7 @@ IDLE_CHECK_S = 0.25  # the same for a progress thread, which interrupts the work
 
 
 def create_segment(num_ranks: int) -> Segment:
-    """Return the memory that all ranks of a run pass to `Progress`. Groups append their boards to it."""
+    """Return the memory that all ranks of a run pass to `ProgressEngine`. Groups append their boards to it."""
     return Segment(sum(_list_sizes(num_ranks)))
 
 
@@ -56,7 +56,7 @@ def _list_sizes(num_ranks: int) -> list[int]:
     return [round_up(size, mmap.PAGESIZE) for size in sizes]
 
 
-class Collective(Operation):
+class CollectiveOperation(Operation):
     """A collective that has been called. `group` is the number of its group, and `steps` runs its algorithm."""
 
     def __init__(self, group: int, steps: Steps, timeout_s: float) -> None:
@@ -83,7 +83,7 @@ class Collective(Operation):
             self.finish(error)
 
 
-class Progress:
+class ProgressEngine:
     """The pending operations of one process. Create it in the thread that trains, which alone may spin.
 
     Args:
@@ -97,19 +97,19 @@ class Progress:
         bells_memory, mail_memory, outboxes = map(segment.map, sizes, offsets, strict=False)
         self.segment = segment
         self.bells = Doorbells(bells_memory, rank, num_ranks)
-        self.messages = Messages(outboxes, Mail(mail_memory, self.bells, num_ranks), rank)
+        self.messages = PendingMessages(outboxes, Mail(mail_memory, self.bells, num_ranks), rank)
         self.lock = threading.Lock()  # guards all operations
         self._words = self.bells.own  # this rank's NEWS, ASLEEP and NEED
         self._has_own_core = has_own_core
         self._worker = threading.get_ident()
-        self._queues: dict[int, deque[Collective]] = {}  # a group runs its collectives one after the other
+        self._queues: dict[int, deque[CollectiveOperation]] = {}  # a group runs its collectives one after the other
         self._failures: dict[int, Exception] = {}  # after a failure, a group's ranks are no longer in the same round
         self._num_waiters = 0  # the threads that are in `_wait_locked`
         self._jobs: deque[Callable[[], None]] = deque()  # the functions that `hand_over` has left to progress threads
         self._num_free_threads = 0  # the progress threads that are not running a job
         self._start_thread()
 
-    def start_message(self, message: Message, sends: bool) -> None:
+    def start_message(self, message: MessageOperation, sends: bool) -> None:
         """Begin a send or a receive."""
         with self.lock:
             start = self.messages.send if sends else self.messages.receive
@@ -120,12 +120,12 @@ class Progress:
         """Return whether all earlier collectives of a group have succeeded."""
         return group not in self._queues and group not in self._failures
 
-    def start_locked(self, collective: Collective) -> None:
+    def start_locked(self, collective: CollectiveOperation) -> None:
         """Begin a collective. The caller holds the lock."""
         self._enqueue(collective)
         self._advance()
 
-    def run_locked(self, collective: Collective) -> None:
+    def run_locked(self, collective: CollectiveOperation) -> None:
         """Run a collective to its end, and raise its error if it has one. The caller holds the lock."""
         self._enqueue(collective)
         self._wait_locked(collective, float("inf"))
@@ -166,7 +166,7 @@ class Progress:
         self._jobs.append(job)
         self.bells.call_progress_thread(self.bells.rank)
 
-    def _enqueue(self, collective: Collective) -> None:
+    def _enqueue(self, collective: CollectiveOperation) -> None:
         self._queues.setdefault(collective.group, deque()).append(collective)
         self._advance_group(collective.group)
 

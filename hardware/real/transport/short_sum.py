@@ -12,15 +12,15 @@ from collections.abc import Callable
 import numpy as np
 
 from hardware.real.transport.board import Board
-from hardware.real.transport.buffers import DTYPES, MANY_TERMS, Reduction, view_address
+from hardware.real.transport.buffers import DTYPES, MANY_TERMS, TypedReduction, view_address
 from hardware.real.transport.collectives import Steps, label_all_reduce
-from hardware.real.transport.progress import Progress
+from hardware.real.transport.progress import ProgressEngine
 
 
 class ShortSum:
     """The all-reduce of the memory at one address. It does not keep that memory alive."""
 
-    def __init__(self, board: Board, address: int, size_bytes: int, reduction: Reduction) -> None:
+    def __init__(self, board: Board, address: int, size_bytes: int, reduction: TypedReduction) -> None:
         dtype = DTYPES[reduction.dtype]
         self._board = board
         self._label = label_all_reduce(reduction, size_bytes)
@@ -43,7 +43,7 @@ class ShortSum:
                 for terms in self._terms:
                     terms[board.rank] = self._result
 
-    def begin(self, progress: Progress, owner: object) -> Steps | None:
+    def begin(self, progress: ProgressEngine, owner: object) -> Steps | None:
         """Reduce the memory at once and return None. If a rank is late, return the remaining steps instead.
 
         The caller holds the lock, and the group has no pending collective. `owner` is the tensor that has the memory.

@@ -1,7 +1,7 @@
 """Runs workers as processes of this machine.
 
 The *parent* is the process that starts the workers, and does not train. A worker starts with a `Launch`, which has the
-`Crew`, the packed program and the shared memory. It sends its messages over a `Line`, which is a pipe here.
+`Crew`, the packed program and the shared memory. It sends its messages over a `ManagerLine`, which is a pipe here.
 
 The `_Parent` records which workers have arrived at a barrier, finished or failed, and collects the snapshots. A
 worker's `ProcessPlace` has its clock and its records. Counters, locks and the flag for pauses lie in shared memory.

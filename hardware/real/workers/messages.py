@@ -15,14 +15,14 @@ messages have no answer.
     Arrived("meet")         ->                                         once per barrier
                             <-   None
     Spooled()               ->                                         after a large snapshot
-    Measured(...)           ->                                         when the algorithm says so
+    WorkerMeasurements(...) ->                                         when the algorithm says so
     Finished(...)           ->
     Arrived("end")          ->
                             <-   None
     Failed(...)             ->                                         instead of all that should have followed
 
 Snapshots go through snapshot_log.py. A background activity reports its own failure, since the worker may be blocked for
-a long time; that is why several threads may use a `Line`.
+a long time; that is why several threads may use a `ManagerLine`.
 """
 
 from collections.abc import Sequence
@@ -104,7 +104,7 @@ class Spooled:
 
 
 @dataclass(frozen=True)
-class Measured:
+class WorkerMeasurements:
     """The measurements of a worker so far."""
 
     measures: Measures
@@ -137,10 +137,10 @@ class Failed:
     host_s: float
 
 
-Message = Arrived | Spooled | Measured | Finished | Failed
+Message = Arrived | Spooled | WorkerMeasurements | Finished | Failed
 
 
-class Line(Protocol):
+class ManagerLine(Protocol):
     """A worker's connection to the process that manages it. Several threads may use the connection."""
 
     def say(self, message: Message) -> None:
@@ -167,7 +167,7 @@ class PipeLine:
             self._connection.send(message)
 
     def ask(self, arrived: Arrived, timeout_s: float | None = None) -> Any:
-        """Wait until all workers have arrived, and return the parent's answer; see `Line.ask`."""
+        """Wait until all workers have arrived, and return the parent's answer; see `ManagerLine.ask`."""
         self.say(arrived)
         if not self._connection.poll(timeout_s):
             raise TimeoutError

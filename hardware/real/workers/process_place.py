@@ -17,9 +17,9 @@ from hardware.real.control.pauses import PauseFlag
 from hardware.real.cores.placement import apply_policy, prove, tensor_over
 from hardware.real.cores.segment import Segment
 from hardware.real.cores.shared_values import SharedValues
-from hardware.real.transport.progress import Progress
+from hardware.real.transport.progress import ProgressEngine
 from hardware.real.workers.crew import Crew
-from hardware.real.workers.messages import Arrived, Line, Observed, Spooled
+from hardware.real.workers.messages import Arrived, ManagerLine, Observed, Spooled
 from hardware.real.workers.parcel import Parcel
 from hardware.real.workers.rank_place import RankPlace, say_failed
 from hardware.real.workers.rendezvous import Rendezvous
@@ -69,15 +69,17 @@ class Launch:
     transport: Segment | None = None
     sent: Segment | None = None
 
-    def open_transport(self) -> Progress | None:
+    def open_transport(self) -> ProgressEngine | None:
         """Join the other workers' exchanges through shared memory, if the run has them."""
-        return Progress(self.transport, self.rank, self.crew.num_workers, has_own_core) if self.transport else None
+        return (
+            ProgressEngine(self.transport, self.rank, self.crew.num_workers, has_own_core) if self.transport else None
+        )
 
 
 class ProcessPlace(RankPlace):
     """The `Place` of a worker process, which shares this machine's memory with the other workers."""
 
-    def __init__(self, launch: Launch, line: Line) -> None:
+    def __init__(self, launch: Launch, line: ManagerLine) -> None:
         locks = SharedLocks(launch.locks, launch.crew.timeout_s, partial(say_failed, line))
         counters = SharedCounters(launch.counters)
         super().__init__(launch.rank, launch.name, launch.crew, line, counters, locks, launch.flag)

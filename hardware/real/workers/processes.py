@@ -29,7 +29,15 @@ from hardware.real.workers import worker_process
 from hardware.real.workers.conclusion import conclude
 from hardware.real.workers.crew import Crew, as_failure
 from hardware.real.workers.fork_server import explained, start_fork_server
-from hardware.real.workers.messages import Arrived, Failed, Finished, Measured, Observed, Spooled, disagreement
+from hardware.real.workers.messages import (
+    Arrived,
+    Failed,
+    Finished,
+    Observed,
+    Spooled,
+    WorkerMeasurements,
+    disagreement,
+)
 from hardware.real.workers.parcel import Parcel
 from hardware.real.workers.process_place import SENT_STRIDE, Launch
 from hardware.real.workers.rendezvous import Rendezvous
@@ -227,7 +235,7 @@ class _Parent:
                 self._arrived[rank] = message
             case Spooled():
                 self._take_snapshots()
-            case Measured():
+            case WorkerMeasurements():
                 self._measured[rank] = message.measures
             case Finished():
                 self._finished[rank] = message

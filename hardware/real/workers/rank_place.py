@@ -17,15 +17,15 @@ from hardware.real.backend import gloo_threads
 from hardware.real.backend.aside import AsideGroup
 from hardware.real.control.counters import Counters
 from hardware.real.control.host_place import HostPlace
-from hardware.real.control.locks import LocalLocks, Locks, held
+from hardware.real.control.locks import LocalLocks, NamedLocks, held
 from hardware.real.control.pauses import PauseFlag
-from hardware.real.timing.meter import Meter
+from hardware.real.timing.meter import CommunicationMeter
 from hardware.real.timing.spending import spend
 from hardware.real.timing.stopwatch import HostStopwatch, Stopwatch
 from hardware.real.timing.untimed_block import UntimedBlock
 from hardware.real.timing.waits import Waits
 from hardware.real.workers.crew import Background, Crew, as_failure
-from hardware.real.workers.messages import Arrived, Failed, Line, Measured, waited_in_vain
+from hardware.real.workers.messages import Arrived, Failed, ManagerLine, WorkerMeasurements, waited_in_vain
 from hardware.timeline import IDLE, MEETING
 from harness.core.checkpoints.counts import SENT, THROUGH_HOST
 from harness.core.contract.coordination import turn_of
@@ -50,10 +50,17 @@ class RankPlace(HostPlace):
         flag: tells the workers to stop for an evaluation.
     """
 
-    meter: Meter | None = None
+    meter: CommunicationMeter | None = None
 
     def __init__(
-        self, rank: int, name: str, crew: Crew, line: Line, counters: Counters, locks: Locks, flag: PauseFlag
+        self,
+        rank: int,
+        name: str,
+        crew: Crew,
+        line: ManagerLine,
+        counters: Counters,
+        locks: NamedLocks,
+        flag: PauseFlag,
     ) -> None:
         self.rank = rank
         self.num_workers = crew.num_workers
@@ -271,7 +278,7 @@ class RankPlace(HostPlace):
 
     def publish(self) -> None:
         """Send the measurements so far, since this process may be killed next."""
-        self.line.say(Measured(copied(self.measures)))
+        self.line.say(WorkerMeasurements(copied(self.measures)))
 
     def settle(self) -> None:
         """Synchronize the GPU, if there is one, and run the checks that were waiting for its values."""
@@ -301,7 +308,7 @@ class RankPlace(HostPlace):
         say_failed(self.line, as_failure(f"a background activity of {self._name}", error))
 
 
-def say_failed(line: Line, failure: Exception) -> None:
+def say_failed(line: ManagerLine, failure: Exception) -> None:
     """Report, from any thread, that this rank cannot continue."""
     with suppress(BrokenPipeError, ConnectionResetError):  # the process that runs the ranks has given up
         line.say(Failed(failure, time.perf_counter()))

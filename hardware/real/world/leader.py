@@ -17,7 +17,7 @@ from hardware.real.control.pauses import LOOK_S, WAIT_S, Pauses, may_postpone_pa
 from hardware.real.timing.breakdown import shares_of
 from hardware.real.workers.conclusion import conclude
 from hardware.real.workers.crew import Crew, as_failure
-from hardware.real.workers.messages import Failed, Finished, Measured, Message
+from hardware.real.workers.messages import Failed, Finished, Message, WorkerMeasurements
 from hardware.real.workers.rank_place import say_failed
 from hardware.real.world.card import Card, own_card
 from hardware.real.world.job import WorldJob
@@ -220,7 +220,7 @@ class _Leader:
         execution = Execution(observations=observations)
         if failures:
             execution.failure = self._name_lost_rank(min(failures, key=lambda failed: failed.host_s).error)
-            measured = [_select_messages(Measured, sent) for sent in messages]
+            measured = [_select_messages(WorkerMeasurements, sent) for sent in messages]
             execution.add_measures(so_far([history[-1].measures for history in measured if history]))
             return execution
         finished = _select_messages(Finished, *messages)

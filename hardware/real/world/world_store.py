@@ -226,7 +226,7 @@ class StoreCounters:
 
 
 class StoreLocks:
-    """The locks of a run, see `hardware.real.control.locks.Locks`. A killed process does not release its locks."""
+    """The locks of a run, see `hardware.real.control.locks.NamedLocks`. A killed process does not release its locks."""
 
     def __init__(self, store: WorldStore, rank: int, timeout_s: float) -> None:
         self._store = store

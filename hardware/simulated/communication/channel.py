@@ -11,7 +11,7 @@ from typing import NoReturn
 import numpy as np
 import torch
 
-from hardware.simulated.communication.exchange import OVER_NCCL, Exchange, Part, Post, Route
+from hardware.simulated.communication.exchange import OVER_NCCL, Exchange, ExchangePart, Post, Route
 from hardware.simulated.communication.gloo_threads import GlooThreads
 from hardware.simulated.communication.mailbox import Mailbox
 from hardware.simulated.communication.values import MADE_UP, RankCall, described, nbytes, unwatched
@@ -24,7 +24,7 @@ _LISTED = 16  # the most ranks that an error message lists in full
 
 
 @dataclass(slots=True, eq=False)
-class Collective:
+class PendingCollective:
     """A collective that some ranks have called, and others not yet.
 
     Args:
@@ -56,7 +56,7 @@ class Channel:
     def __init__(self, fabric: Fabric, ranks: Sequence[int]) -> None:
         self.ranks = ranks
         self.members: dict[int, GlooThreads | None] = {}
-        self.sizing = fabric.sizing  # `Messages` reads it here
+        self.sizing = fabric.sizing  # `MessagePoster` reads it here
         self._fabric = fabric
         self._devices = np.array(ranks)
         # A collapsed prediction simulates only some ranks, which stand for all. Other runs simulate every rank.
@@ -65,7 +65,7 @@ class Channel:
         self._places = {rank: index for index, rank in enumerate(simulated.tolist())}  # their indices in an exchange
         self._words = listed(ranks)  # the ranks as error messages show them
         self._group = frozenset(ranks)
-        self._collectives: dict[int, Collective] = {}  # by number, those that some rank has yet to call
+        self._collectives: dict[int, PendingCollective] = {}  # by number, those that some rank has yet to call
         self._mailbox = Mailbox(fabric, ranks)
 
     @property
@@ -91,7 +91,7 @@ class Channel:
         payload_bytes: float,
         root: int,
         unequal: bool,
-    ) -> Part:
+    ) -> ExchangePart:
         """Record a rank's call of a collective, and return the rank's part in it, which its device starts later.
 
         Args:
@@ -128,7 +128,7 @@ class Channel:
             carry = fabric.carry(kind, payload_bytes, root, who_sends_what, self._devices)
             description = f"{call}, collective {number} of ranks {self._words}"
             exchange = Exchange(self._simulated, carry, is_permutation=call.targets is not None)
-            collective = self._collectives[number] = Collective(description, exchange, rank, {}, sent_bytes)
+            collective = self._collectives[number] = PendingCollective(description, exchange, rank, {}, sent_bytes)
         elif not call.agrees(collective.calls[collective.first]):
             first_rank = self.ranks[collective.first]
             first_call = collective.calls[collective.first]
@@ -142,7 +142,7 @@ class Channel:
         # Add this rank's part. Its lane is this channel, since an accelerator runs a group's collectives in order.
         collective.calls[rank] = call
         exchange = collective.exchange
-        part = Part(kind, size_bytes, collective.description, self, fabric.why, fabric.breaks, exchange)
+        part = ExchangePart(kind, size_bytes, collective.description, self, fabric.why, fabric.breaks, exchange)
         exchange.parts[self._places[rank]] = part
         # The calling thread executes a monitored barrier itself, and needs none of gloo's threads.
         part.threads = None if call.operation == "monitored_barrier" else self.members[rank]
@@ -154,7 +154,7 @@ class Channel:
             self._complete(collective, combine)
         return part
 
-    def _complete(self, collective: Collective, combine: Callable[[Sequence[RankCall]], None]) -> None:
+    def _complete(self, collective: PendingCollective, combine: Callable[[Sequence[RankCall]], None]) -> None:
         """Compute the values for all ranks, and tell the exchange. The last rank to call a collective does this."""
         exchange = collective.exchange
         exchange.has_values = not any(call.is_fake for call in collective.calls.values())
@@ -165,7 +165,7 @@ class Channel:
                 collective.sent_bytes.append([nbytes(tensor) for tensor in collective.calls[sender].inputs])
         exchange.moved(self._fabric.engine.env.now)
 
-    def _combine(self, collective: Collective, combine: Callable[[Sequence[RankCall]], None]) -> None:
+    def _combine(self, collective: PendingCollective, combine: Callable[[Sequence[RankCall]], None]) -> None:
         """Compute the results of a collective into the tensors of all ranks, at no cost in virtual time."""
         engine = self._fabric.engine
         calls = [collective.calls[rank] for rank in sorted(collective.calls)]
@@ -223,7 +223,7 @@ class Channel:
             lane = self, sends, peer
 
         explain = self._mailbox.why
-        part = Part(name, size_bytes, description, lane, explain, fabric.breaks, gives=sends, peer=global_peer)
+        part = ExchangePart(name, size_bytes, description, lane, explain, fabric.breaks, gives=sends, peer=global_peer)
         part.route = route
         part.joins = joins
         part.buffered = sends and route in OVER_NCCL and size_bytes <= getattr(fabric.protocol, "buffer_bytes", 0)

@@ -53,7 +53,7 @@ class Exchange:
         self.number = -1
         self.has_values = True
         self.is_made_up = False
-        self.parts: list[Part | None] = [None] * len(ranks)
+        self.parts: list[ExchangePart | None] = [None] * len(ranks)
         self._missing = len(ranks)  # the number of ranks that have not arrived
         self._last_s = 0.0  # the latest arrival so far
 
@@ -94,7 +94,7 @@ class Exchange:
             self._carry(self)
 
 
-class Part:
+class ExchangePart:
     """One rank's part in an exchange.
 
     Args:
@@ -132,8 +132,8 @@ class Part:
         size_bytes: int,
         description: str,
         lane: Hashable,
-        why: Callable[[Part, float], str],
-        breaks: Callable[[Part], list[tuple[float, int]]],
+        why: Callable[[ExchangePart, float], str],
+        breaks: Callable[[ExchangePart], list[tuple[float, int]]],
         exchange: Exchange | None = None,
         gives: bool = False,
         peer: int | None = None,
@@ -236,7 +236,7 @@ class Post:
     peer: int | None
     tag: int
     tensor: torch.Tensor
-    part: Part
+    part: ExchangePart
     place: object
 
     def matches(self, other: Post) -> bool:

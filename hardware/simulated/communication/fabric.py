@@ -14,7 +14,7 @@ import numpy as np
 from hardware.periods import SentLog
 from hardware.routes import Pairs
 from hardware.simulated.communication.channel import Channel, listed
-from hardware.simulated.communication.exchange import Carry, Exchange, Part
+from hardware.simulated.communication.exchange import Carry, Exchange, ExchangePart
 from hardware.simulated.communication.gloo_threads import GlooThreads
 from hardware.simulated.communication.host_route import GLOO, HostRoute, after_both
 from hardware.simulated.communication.plan_cache import PlanCache, Targets
@@ -23,7 +23,7 @@ from hardware.simulated.communication.sizing import Sizing
 from hardware.simulated.communication.slow_start import SlowStart
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.base import Network, Wires
-from hardware.simulated.network.links import AnyLinks, Links
+from hardware.simulated.network.links import AnyLinks, SharedLinks
 from hardware.simulated.network.plans import Plan
 from hardware.simulated.network.protocol import Nccl, Protocol
 from harness.errors import UserError
@@ -61,7 +61,7 @@ class Fabric:
         self.direct_pairs: Pairs | None = None
         self.has_timeouts = True  # False if ranks may have to wait for an absent worker for any length of time
         self.sizing: Sizing | None = None
-        self.links: AnyLinks = Links(network, engine, num_ranks) if links is None else links
+        self.links: AnyLinks = SharedLinks(network, engine, num_ranks) if links is None else links
         self.hosts = network.hosts(num_ranks)
         self._network = network
         self._channels: dict[GroupKey, list[Channel]] = defaultdict(list)
@@ -174,7 +174,7 @@ class Fabric:
         assert isinstance(self.protocol, Nccl)
         return HostRoute(self.engine, self.protocol, len(self.sent_bytes))
 
-    def why(self, part: Part, by_s: float) -> str:
+    def why(self, part: ExchangePart, by_s: float) -> str:
         """Return a text that explains why a part has not ended by `by_s`; "" if the reason is unknown."""
         missing = part.missing(by_s)
         anyone = range(len(self.sent_bytes))  # any rank may send to a receive that names no sender
@@ -188,8 +188,8 @@ class Fabric:
         broken = self.links.broken()
         return f"nothing passes link {', '.join(broken)}" if broken else ""
 
-    def breaks(self, part: Part) -> list[tuple[float, int]]:
-        """Return when the current rank learns of each death that may concern a part; see `Part.breaks`."""
+    def breaks(self, part: ExchangePart) -> list[tuple[float, int]]:
+        """Return when the current rank learns of each death that may concern a part; see `ExchangePart.breaks`."""
         deaths = self.engine.deaths
         if not (deaths and (self.protocol.notices_deaths or part.route == "host")):  # gloo carries the route "host"
             return []

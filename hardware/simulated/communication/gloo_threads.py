@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Sequence
 from functools import partial
 
-from hardware.simulated.communication.exchange import Part
+from hardware.simulated.communication.exchange import ExchangePart
 
 
 class GlooThreads:
@@ -17,10 +17,11 @@ class GlooThreads:
 
     def __init__(self, number: int) -> None:
         self._number = number
-        self._waiting: deque[tuple[Part, float]] = deque()  # collectives without a thread, and when they were called
-        self._running: list[Part] = []
+        # Collectives without a thread, and when they were called.
+        self._waiting: deque[tuple[ExchangePart, float]] = deque()
+        self._running: list[ExchangePart] = []
 
-    def take(self, part: Part, at_s: float) -> None:
+    def take(self, part: ExchangePart, at_s: float) -> None:
         """Execute a collective that the rank called at `at_s`, as soon as a thread is free."""
         running = self._running = [other for other in self._running if not other.ended.happened]
         if len(running) == self._number:
@@ -34,7 +35,7 @@ class GlooThreads:
         else:
             part.arrive(at_s)
 
-    def _arrive_after(self, before: Sequence[Part], part: Part, at_s: float) -> None:
+    def _arrive_after(self, before: Sequence[ExchangePart], part: ExchangePart, at_s: float) -> None:
         """Let the rank arrive at a barrier once its earlier collectives have ended."""
         if not before:
             part.arrive(at_s)
@@ -47,7 +48,8 @@ class GlooThreads:
         oldest = self._waiting[0]
         part, called_s = oldest
 
-        def take(ended: Part) -> None:  # every running collective calls this when it ends, and the first one counts
+        # Every running collective calls this when it ends, and the first one counts.
+        def take(ended: ExchangePart) -> None:
             if self._waiting and self._waiting[0] is oldest:  # no other thread has taken this collective
                 self._waiting.popleft()
                 self.take(part, max(ended.ended.at_s, called_s))

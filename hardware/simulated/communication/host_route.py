@@ -5,7 +5,7 @@ from collections.abc import Callable
 import numpy as np
 
 from hardware.simulated.engine.engine import Engine
-from hardware.simulated.network.links import Links, Traffic
+from hardware.simulated.network.links import LinkTraffic, SharedLinks
 from hardware.simulated.network.protocol import Gloo, Nccl
 from hardware.simulated.network.topologies import Switch
 
@@ -23,9 +23,9 @@ class HostRoute:
 
     def __init__(self, engine: Engine, protocol: Nccl, num_ranks: int) -> None:
         self.latency_s = protocol.host_latency_s
-        self.links = Links(Switch({}, {}, self.latency_s, protocol.host_bytes_per_s), engine, num_ranks)
+        self.links = SharedLinks(Switch({}, {}, self.latency_s, protocol.host_bytes_per_s), engine, num_ranks)
 
-    def traffic(self) -> dict[str, Traffic]:
+    def traffic(self) -> dict[str, LinkTraffic]:
         """Return what each link has carried, by names such as `gloo3.up`."""
         return {name.replace("host", "gloo"): traffic for name, traffic in self.links.traffic().items()}
 

@@ -7,7 +7,7 @@ from functools import lru_cache, partial
 import numpy as np
 import torch
 
-from hardware.simulated.communication.exchange import OVER_NCCL, Carry, Exchange, Part, Post, Route
+from hardware.simulated.communication.exchange import OVER_NCCL, Carry, Exchange, ExchangePart, Post, Route
 from hardware.simulated.communication.values import MADE_UP, described, is_fake, unwatched
 from hardware.simulated.engine.activity import Signal
 from harness.core.declarations.headers import announce, announced
@@ -50,13 +50,13 @@ class Mailbox:
         else:
             self._match(post)
 
-    def why(self, part: Part, by_s: float) -> str:
+    def why(self, part: ExchangePart, by_s: float) -> str:
         """Return why a message has not ended by `by_s`, with the NCCL rule that blocks it, if there is one."""
         why = self._fabric.why(part, by_s)
         rule = self._find_broken_rule(part, by_s) if part.route in OVER_NCCL and not self._fabric.engine.deaths else ""
         return f"{why} ({rule})" if rule else why
 
-    def _find_broken_rule(self, part: Part, by_s: float) -> str:
+    def _find_broken_rule(self, part: ExchangePart, by_s: float) -> str:
         """Return the text of the NCCL rule that keeps a message from ending; "" if none applies."""
         if part.exchange is not None:
             return QUEUED if part.missing(by_s) else ""

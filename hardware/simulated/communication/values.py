@@ -103,7 +103,7 @@ def nbytes(tensor: torch.Tensor) -> int:
     return tensor._indices().nbytes + tensor._values().nbytes
 
 
-class Reduction(NamedTuple):
+class ReductionKind(NamedTuple):
     """A kind of reduction.
 
     Args:
@@ -119,20 +119,20 @@ class Reduction(NamedTuple):
     bitwise: bool = False
 
 
-REDUCTIONS: dict[ReduceOp.RedOpType, Reduction] = {
-    ReduceOp.SUM: Reduction("SUM", torch.Tensor.add_),
-    ReduceOp.AVG: Reduction("AVG", torch.Tensor.add_, mean=True),
-    ReduceOp.PRODUCT: Reduction("PRODUCT", torch.Tensor.mul_),
-    ReduceOp.MIN: Reduction("MIN", lambda a, b: torch.minimum(a, b, out=a)),
-    ReduceOp.MAX: Reduction("MAX", lambda a, b: torch.maximum(a, b, out=a)),
-    ReduceOp.BAND: Reduction("BAND", torch.Tensor.bitwise_and_, bitwise=True),
-    ReduceOp.BOR: Reduction("BOR", torch.Tensor.bitwise_or_, bitwise=True),
-    ReduceOp.BXOR: Reduction("BXOR", torch.Tensor.bitwise_xor_, bitwise=True),
-    ReduceOp.PREMUL_SUM: Reduction("PREMUL_SUM", torch.Tensor.add_),
+REDUCTIONS: dict[ReduceOp.RedOpType, ReductionKind] = {
+    ReduceOp.SUM: ReductionKind("SUM", torch.Tensor.add_),
+    ReduceOp.AVG: ReductionKind("AVG", torch.Tensor.add_, mean=True),
+    ReduceOp.PRODUCT: ReductionKind("PRODUCT", torch.Tensor.mul_),
+    ReduceOp.MIN: ReductionKind("MIN", lambda a, b: torch.minimum(a, b, out=a)),
+    ReduceOp.MAX: ReductionKind("MAX", lambda a, b: torch.maximum(a, b, out=a)),
+    ReduceOp.BAND: ReductionKind("BAND", torch.Tensor.bitwise_and_, bitwise=True),
+    ReduceOp.BOR: ReductionKind("BOR", torch.Tensor.bitwise_or_, bitwise=True),
+    ReduceOp.BXOR: ReductionKind("BXOR", torch.Tensor.bitwise_xor_, bitwise=True),
+    ReduceOp.PREMUL_SUM: ReductionKind("PREMUL_SUM", torch.Tensor.add_),
 }
 
 
-def reduction(op: ReduceOp) -> Reduction:
+def reduction(op: ReduceOp) -> ReductionKind:
     """Return the reduction for torch's object."""
     return REDUCTIONS[op.op]
 
@@ -142,7 +142,7 @@ def factor(op: ReduceOp) -> float | torch.Tensor | None:
     return cast(tuple, op.__getstate__())[1] if op.op == ReduceOp.PREMUL_SUM else None
 
 
-def all_reduce(calls: Sequence[RankCall], by: Reduction) -> None:
+def all_reduce(calls: Sequence[RankCall], by: ReductionKind) -> None:
     """Set every output to the reduction of the inputs with its index."""
     for index in range(len(calls[0].inputs)):
         reduced = _reduce_tensors([call.multiple(index) for call in calls], by)
@@ -160,7 +160,7 @@ def all_reduce_sparse(calls: Sequence[RankCall]) -> None:
         call.outputs[0].copy_(total)  # other views, such as `data`, would keep their own indices
 
 
-def reduce(calls: Sequence[RankCall], by: Reduction, root: int) -> None:
+def reduce(calls: Sequence[RankCall], by: ReductionKind, root: int) -> None:
     """Set the root's outputs to the reductions."""
     _fill(calls[root].outputs, [_reduce_tensors([call.multiple(0) for call in calls], by)])
 
@@ -189,7 +189,7 @@ def scatter(calls: Sequence[RankCall], root: int) -> None:
         _fill(call.outputs, [calls[root].inputs[rank]])
 
 
-def reduce_scatter(calls: Sequence[RankCall], by: Reduction) -> None:
+def reduce_scatter(calls: Sequence[RankCall], by: ReductionKind) -> None:
     """Set each output of rank i to the reduction of all ranks' i-th parts of the corresponding tensor."""
     for rank, call in enumerate(calls):
         reduced = []
@@ -226,7 +226,7 @@ def nothing(calls: Sequence[RankCall]) -> None:
     """Do nothing: a barrier moves no values."""
 
 
-def _reduce_tensors(tensors: Sequence[torch.Tensor], by: Reduction) -> torch.Tensor:
+def _reduce_tensors(tensors: Sequence[torch.Tensor], by: ReductionKind) -> torch.Tensor:
     reduced = tensors[0].detach().clone()
     for tensor in tensors[1:]:
         by.fold(reduced, tensor)

@@ -20,7 +20,7 @@ from hardware.simulated.costs.compute import Charge, Roofline
 from hardware.simulated.costs.counts.operands import tensors
 from hardware.simulated.costs.gpu.cuda_operators import run_decomposed
 from hardware.simulated.costs.gpu_meter import GpuMeter, end_kernel
-from hardware.simulated.costs.metering import Meter
+from hardware.simulated.costs.metering import OperatorMeter
 from hardware.simulated.costs.substitution import Substitution
 from harness.environment.torch_private import FakeTensorMode, require, tree_map_only
 
@@ -198,7 +198,7 @@ def _record_call(roofline: Roofline, operator: Any, args: tuple, kwargs: dict, m
     """Return the charges of a call, and of the backward pass from its first result, with fake tensors of the CPU."""
     charges: list[tuple[float, float]] = []
     meter = roofline.watch(lambda *seconds: charges.append(seconds), read=lambda: None, free=lambda: False)
-    assert isinstance(meter, Meter)
+    assert isinstance(meter, OperatorMeter)
     meter.last_pass = _LATE_PASS
     if isinstance(meter, GpuMeter):
         meter.has_values = True

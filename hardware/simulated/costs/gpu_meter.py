@@ -14,7 +14,7 @@ from hardware.simulated.costs.gpu.cuda_operators import REPLACEMENTS, Call
 from hardware.simulated.costs.gpu.fusion import Fusion, is_fusible
 from hardware.simulated.costs.gpu.kernels import UNFUSED
 from hardware.simulated.costs.gpu.partial_fusion import PARTIAL, NamedKernels
-from hardware.simulated.costs.metering import Meter
+from hardware.simulated.costs.metering import OperatorMeter
 from hardware.simulated.costs.substitution import Substitution
 from hardware.simulated.torch_tools.operators import ALIAS, ALLOCATE, wraps_others
 from harness.environment.torch_private import FakeTensor
@@ -24,11 +24,11 @@ _NO_KERNEL = {*ALLOCATE, "promote_types", "result_type", "can_cast"}  # these do
 _ADD = torch.ops.aten.add_.Tensor
 
 
-class GpuMeter(Meter):
+class GpuMeter(OperatorMeter):
     """A meter that knows the kernels of `cuda_operators.py` and, with `Roofline.fused`, those of `fusion.py`.
 
     Each operator is treated in one of three ways. It is free if `charged_as` has set one price for its whole block or
-    autograd node. It joins the open kernel if fusion is on and can take it. Otherwise `Meter` charges it alone.
+    autograd node. It joins the open kernel if fusion is on and can take it. Otherwise `OperatorMeter` charges it alone.
 
     Attributes:
         is_fusing: whether elementwise operators and reductions are fused now.

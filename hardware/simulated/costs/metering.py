@@ -45,7 +45,7 @@ class Price:
     holds: Callable[[], bool] | None = None
 
 
-class Meter(DispatchMode):
+class OperatorMeter(DispatchMode):
     """Charges operators, and reports those for which the host waits.
 
     Args:

@@ -3,10 +3,11 @@
 Each rank has one `Device`. Its *host* is the thread that runs the rank's Python. On a CPU, a `HostDevice`, the host
 computes too. On an accelerator, a `StreamDevice`, it only *issues* work to *streams*, which execute it in order. To
 *charge* a computation is to add its modelled time to the host or a stream. An *exchange* is a collective or a message,
-and a `Part` is one rank's side of it; `communication/exchange.py` defines both.
+and an `ExchangePart` is one rank's side of it; `communication/exchange.py` defines both.
 
-The engine has the host's virtual time, and each `Stream` has the time at which its work ends. A `Part` knows when the
-device has reached it, and signals its end. The device's `Account` has the past: when the rank computed or communicated.
+The engine has the host's virtual time, and each `DeviceStream` has the time at which its work ends. An `ExchangePart`
+knows when the device has reached it, and signals its end. The device's `Account` has the past: when the rank computed
+or communicated.
 
 device.py             the base class, the device of a CPU, and the `Work` that a collective returns
 processor.py          charges a CPU's time; shared_core.py has the part of it that exchanges take

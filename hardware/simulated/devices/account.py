@@ -8,7 +8,7 @@ from math import inf
 
 import numpy as np
 
-from hardware.simulated.communication.exchange import Part
+from hardware.simulated.communication.exchange import ExchangePart
 from hardware.simulated.engine.activity import Signal
 from hardware.timeline import Exchanged, Waited
 
@@ -16,7 +16,7 @@ ROUNDING = 1e-12  # rounding error of sums of intervals, relative to a run's tim
 
 
 @dataclass(frozen=True)
-class Split:
+class TimeSplit:
     """How one rank spent its seconds. The first four fields sum to the time at which the rank finished.
 
     Args:
@@ -33,9 +33,9 @@ class Split:
     idle_s: float
     hidden_s: float
 
-    def since(self, before: Split) -> Split:
+    def since(self, before: TimeSplit) -> TimeSplit:
         """Return the seconds that were spent since the earlier split `before`."""
-        return Split(*[getattr(self, field.name) - getattr(before, field.name) for field in fields(self)])
+        return TimeSplit(*[getattr(self, field.name) - getattr(before, field.name) for field in fields(self)])
 
 
 class Account:
@@ -70,7 +70,7 @@ class Account:
         self.streams.append(Intervals())
         return self.streams[-1]
 
-    def exchanged(self, part: Part) -> None:
+    def exchanged(self, part: ExchangePart) -> None:
         """Record a finished collective or send/recv. An operation that was aborted before it began took no time."""
         exchange = part.exchange
         end_s = part.ended.at_s
@@ -98,14 +98,14 @@ class Account:
         ends_after_origin = bounds[:, 1] > self.origin_s
         return np.maximum(bounds[ends_after_origin] - self.origin_s, 0.0)
 
-    def split(self, finish_s: float) -> Split:
+    def split(self, finish_s: float) -> TimeSplit:
         """Return how the time from `origin_s` to `finish_s` was spent.
 
         >>> account = Account()
         >>> account.computing.add(0.0, 4.0)
         >>> account.communicating.add(3.0, 6.0)
         >>> account.split(10.0)
-        Split(compute_s=4.0, exposed_s=2.0, issuing_s=0.0, idle_s=4.0, hidden_s=1.0)
+        TimeSplit(compute_s=4.0, exposed_s=2.0, issuing_s=0.0, idle_s=4.0, hidden_s=1.0)
         """
         computing = np.concatenate([self.clip_to_run(stream, finish_s) for stream in self.streams])
         communicating = self.clip_to_run(self.communicating, finish_s)
@@ -121,7 +121,7 @@ class Account:
         rounding_s = ROUNDING * finish_s
         idle_s = idle_s if idle_s > rounding_s else 0.0
         hidden_s = hidden_s if hidden_s > rounding_s else 0.0
-        return Split(compute_s, busy_s - compute_s, issuing_s, idle_s, hidden_s)
+        return TimeSplit(compute_s, busy_s - compute_s, issuing_s, idle_s, hidden_s)
 
 
 class Intervals:

@@ -12,9 +12,9 @@ from typing import ClassVar, override
 import torch
 import torch.distributed as dist
 
-from hardware.simulated.communication.exchange import Part
+from hardware.simulated.communication.exchange import ExchangePart
 from hardware.simulated.costs.pace import Pace
-from hardware.simulated.costs.repeats.tally import Tally
+from hardware.simulated.costs.repeats.tally import ChargeTally
 from hardware.simulated.devices.account import Account
 from hardware.simulated.devices.device_memory import DeviceMemory
 from hardware.simulated.devices.futures import ExchangeFuture, Outstanding
@@ -61,7 +61,7 @@ class ExchangeTimedOut(ExchangeFailed):
         by_s: virtual time at which the timeout expired.
     """
 
-    def __init__(self, part: Part, timeout_s: float, by_s: float) -> None:
+    def __init__(self, part: ExchangePart, timeout_s: float, by_s: float) -> None:
         cause = part.why(by_s)
         waited = f"it timed out after {timeout_s:g} virtual s of waiting for {part.description}"
         message = f"Timed out waiting {timeout_s * 1e3:.0f}ms of virtual time for {part.description}"
@@ -80,7 +80,9 @@ class ConnectionLost(ExchangeFailed, PeersDied):
         dead: the dead ranks that the part needs.
     """
 
-    def __init__(self, part: Part, by_s: float, origin_s: float = 0.0, dead: frozenset[int] = frozenset()) -> None:
+    def __init__(
+        self, part: ExchangePart, by_s: float, origin_s: float = 0.0, dead: frozenset[int] = frozenset()
+    ) -> None:
         self.dead = dead
         self.is_pending = part.is_from_anyone and part.exchange is None  # a receive that no send has matched yet
         cause = part.why(by_s)
@@ -107,11 +109,11 @@ class Device(ABC):
         self.account = Account()
         self.futures = Outstanding(engine)
         self.memory = DeviceMemory()
-        self.on_exchange: Callable[[Part, Callable[[float], None]], Callable[[float], None]] | None = None
+        self.on_exchange: Callable[[ExchangePart, Callable[[float], None]], Callable[[float], None]] | None = None
         self._engine = engine
 
     def host_work(
-        self, part: Part, tensors: Sequence[torch.Tensor], source: Callable[[], int], timeout_s: float
+        self, part: ExchangePart, tensors: Sequence[torch.Tensor], source: Callable[[], int], timeout_s: float
     ) -> dist.Work:
         """Let the host take part in an exchange at once, even if its device is busy; see `work`."""
         part.ended.then(partial(self.account.exchanged, part))
@@ -119,7 +121,12 @@ class Device(ABC):
         return self._make_work(part, tensors, source, timeout_s, partial(self._block_host, part))
 
     def send_after(
-        self, copied: Signal, part: Part, tensors: Sequence[torch.Tensor], source: Callable[[], int], timeout_s: float
+        self,
+        copied: Signal,
+        part: ExchangePart,
+        tensors: Sequence[torch.Tensor],
+        source: Callable[[], int],
+        timeout_s: float,
     ) -> dist.Work:
         """Let the host begin a send once its copy has ended, unless the rank has died by then; see `host_work`."""
         activity = self._engine.current
@@ -132,7 +139,7 @@ class Device(ABC):
         copied.then(begin)
         return self._make_work(part, tensors, source, timeout_s, partial(self._block_host, part))
 
-    def make_tally(self, factor: float) -> Tally | None:
+    def make_tally(self, factor: float) -> ChargeTally | None:
         """Return the numbers to which `charge` adds for the current activity; None if it does more than that."""
         return None
 
@@ -145,7 +152,7 @@ class Device(ABC):
 
     def _make_work(
         self,
-        part: Part,
+        part: ExchangePart,
         tensors: Sequence[torch.Tensor],
         source: Callable[[], int],
         timeout_s: float,
@@ -155,7 +162,7 @@ class Device(ABC):
             block = self.on_exchange(part, block)
         return ExchangeWork(self, part, tensors, source, timeout_s, block)
 
-    def _block_host(self, part: Part, timeout_s: float) -> None:
+    def _block_host(self, part: ExchangePart, timeout_s: float) -> None:
         """Block the host until the part ends. Raise if it needs a rank that dies, or if the timeout expires."""
         left_s = timeout_s
         if self._engine.deaths and part.breaks():
@@ -171,7 +178,7 @@ class Device(ABC):
         except TimedOut:
             raise ExchangeTimedOut(part, timeout_s, self._engine.current.local_s) from None
 
-    def _wait_for_times_of_deaths(self, part: Part, timeout_s: float) -> None:
+    def _wait_for_times_of_deaths(self, part: ExchangePart, timeout_s: float) -> None:
         """During the set-up, wait until the part ends or the run's clock starts."""
         engine = self._engine
         if engine.held_until is not None:  # this signal happens when the times of deaths become known
@@ -181,7 +188,7 @@ class Device(ABC):
             with suppress(TimedOut):
                 engine.wait(either, part.waited_for, timeout_s=timeout_s)
 
-    def _is_lost(self, part: Part, break_s: float, rank: int) -> bool:
+    def _is_lost(self, part: ExchangePart, break_s: float, rank: int) -> bool:
         """Wait until the part ends or a dead rank's connection breaks; return whether the part needed that rank."""
         engine = self._engine
         try:
@@ -201,7 +208,7 @@ class Device(ABC):
     @abstractmethod
     def work(
         self,
-        part: Part,
+        part: ExchangePart,
         tensors: Sequence[torch.Tensor],
         source: Callable[[], int],
         timeout_s: float,
@@ -229,7 +236,7 @@ class Device(ABC):
         """Return a signal that happens when the device has finished all work issued so far."""
 
 
-class HostDevice(Processor[Part], Device):
+class HostDevice(Processor[ExchangePart], Device):
     """A CPU, which issues work and computes on one timeline. `wait` blocks that timeline.
 
     Args:
@@ -244,11 +251,11 @@ class HostDevice(Processor[Part], Device):
         self._offers = 0  # how often the worker has yielded its core to background activities
 
     @override
-    def make_tally(self, factor: float) -> Tally | None:
+    def make_tally(self, factor: float) -> ChargeTally | None:
         activity = self._engine.current
         if not self._pace.is_even or activity.beside is not None:  # as in the shortcut of `Processor.charge`
             return None
-        return Tally(
+        return ChargeTally(
             uncharged=pointer(c_int64.from_buffer(activity, vars(Activity)["uncharged"].offset)),
             local_s=pointer(c_double.from_buffer(activity, vars(Activity)["local_s"].offset)),
             computed_until_s=pointer(self.account.computing.last_end_s),
@@ -268,7 +275,7 @@ class HostDevice(Processor[Part], Device):
         intervals.add(begin_s, end_s)
 
     @override
-    def _record_call(self, part: Part, call_s: float, skew_s: float) -> None:
+    def _record_call(self, part: ExchangePart, call_s: float, skew_s: float) -> None:
         part.call_s = 0.0 if self._core.transport == "gloo" else call_s
         part.skew_s = skew_s
 
@@ -279,7 +286,7 @@ class HostDevice(Processor[Part], Device):
             self._offers += 1
 
     @override
-    def _block_host(self, part: Part, timeout_s: float) -> None:
+    def _block_host(self, part: ExchangePart, timeout_s: float) -> None:
         """Wait for the part, and then for the core, which the worker shares with exchanges and background work."""
         core = self._core
         if not core.prolongs_waits:

@@ -17,7 +17,7 @@ class Queue(Protocol):
     computing: Intervals
 
 
-class Kernels:
+class ComputeEngine:
     """Lets kernels that run at the same time share the multiprocessors equally, so that streams add no throughput.
 
     One stream may be simulated far ahead of the others. A kernel that is simulated later is delayed at once, and the

@@ -1,9 +1,9 @@
 """The interfaces of a simulated process group's channel and device, for ranks that are threads or processes.
 
-                 a thread       a process, which asks the launcher
-    AnyChannel   `Channel`      `RankChannel`
-    AnyDevice    `Device`       `RankHost`
-    their part   `Part`         `RankPart`
+                 a thread         a process, which asks the launcher
+    AnyChannel   `Channel`        `RankChannel`
+    AnyDevice    `Device`         `RankHost`
+    their part   `ExchangePart`   `RankPart`
 
 A channel makes a rank's part in an exchange, and only the device of the same kind can take it. The classes for threads
 document the methods.

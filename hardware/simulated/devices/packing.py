@@ -12,7 +12,7 @@ from math import inf
 
 import numpy as np
 
-from hardware.simulated.communication.exchange import Part
+from hardware.simulated.communication.exchange import ExchangePart
 from hardware.simulated.devices.device import Device
 from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.engine.engine import Engine
@@ -34,12 +34,12 @@ class Packer:
         self._find_span_s = find_span_s
         self._device = device
         self._engine = engine
-        self._open: dict[int, Part] = {}  # the exchanges that have not ended, by number
+        self._open: dict[int, ExchangePart] = {}  # the exchanges that have not ended, by number
         self._unwaited: dict[int, tuple[float, float]] = {}  # begin and end of those that nothing has waited for
         self._num_events = 0
         self._old_s = 0.0  # the host's time at the last packing
 
-    def watch_exchange(self, part: Part, block: Callable[[float], None]) -> Callable[[float], None]:
+    def watch_exchange(self, part: ExchangePart, block: Callable[[float], None]) -> Callable[[float], None]:
         """Keep the times of an exchange valid until it has ended and was waited for; return `block`, wrapped."""
         self.count_event()
         number = self._num_events

@@ -37,7 +37,7 @@ class Processor[PartT: AnyPart](ABC):
         self._timekeeper = timekeeper
         self._pace = pace
         self._core = core  # the core time that exchanges and background activities take
-        # The compute time since the last exchange and collective. Compiled code adds to both; see `Tally`.
+        # The compute time since the last exchange and collective. Compiled code adds to both; see `ChargeTally`.
         self._since_exchange_s = c_double()
         self._since_collective_s = c_double()
 

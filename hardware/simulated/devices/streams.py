@@ -25,22 +25,22 @@ from typing import Any, override
 import torch
 import torch.distributed as dist
 
-from hardware.simulated.communication.exchange import Part
+from hardware.simulated.communication.exchange import ExchangePart
 from hardware.simulated.communication.values import is_fake
 from hardware.simulated.costs.pace import Pace
 from hardware.simulated.devices.device import Device, ExchangeTimedOut
-from hardware.simulated.devices.engines import CopyEngine, Kernels
+from hardware.simulated.devices.engines import ComputeEngine, CopyEngine
 from hardware.simulated.engine.activity import Activity, Signal, TimedOut
 from hardware.simulated.engine.engine import Engine
 
-Task = Callable[["Stream"], None]  # times one piece of work when the stream reaches it
+Task = Callable[["DeviceStream"], None]  # times one piece of work when the stream reaches it
 
 
 class Mark(Signal):
     """The signal that a stream has reached a point.
 
     Attributes:
-        behind_s: `Stream.behind_s` at that point.
+        behind_s: `DeviceStream.behind_s` at that point.
     """
 
     __slots__ = ("behind_s",)
@@ -64,14 +64,14 @@ class StreamCalls(ABC):
         """Make this stream wait for all work issued to another stream so far."""
         self.put(stream.mark())
 
-    def wait_event(self, event: Event) -> None:
+    def wait_event(self, event: StreamEvent) -> None:
         """Make this stream wait for the event, if the event was recorded."""
         if event.signal is not None:
             self.put(event.signal)
 
-    def record_event(self, event: Event | None = None) -> Event:
+    def record_event(self, event: StreamEvent | None = None) -> StreamEvent:
         """Record an event behind all work of this stream."""
-        event = event or Event(self.device)
+        event = event or StreamEvent(self.device)
         event.record(self)
         return event
 
@@ -88,7 +88,7 @@ class StreamCalls(ABC):
         return self.device.passed(self.mark())
 
 
-class Stream(StreamCalls):
+class DeviceStream(StreamCalls):
     """One stream of a device.
 
     Args:
@@ -133,7 +133,7 @@ class Stream(StreamCalls):
         signal = Mark()
         issued_s = self.device.host_s()
 
-        def reach(stream: Stream) -> None:
+        def reach(stream: DeviceStream) -> None:
             signal.behind_s = stream.behind_s
             signal.happen(max(stream.end_s, issued_s))
 
@@ -177,7 +177,7 @@ class Stream(StreamCalls):
             self._waiting.add(begin_s, end_s)
 
 
-class Event:
+class StreamEvent:
     """A point in a stream, with the methods that torch calls on an event."""
 
     def __init__(self, device: Any) -> None:
@@ -201,7 +201,7 @@ class Event:
         """Return whether the event has completed by the host's time, or was never recorded."""
         return self.signal is None or self.device.passed(self.signal)
 
-    def elapsed_time(self, end: Event) -> float:
+    def elapsed_time(self, end: StreamEvent) -> float:
         """Return the milliseconds between two events, after waiting for both."""
         self.synchronize()
         end.synchronize()
@@ -229,15 +229,15 @@ class StreamDevice(Device):
         self.pace = pace
         self.share = share
         self.collectives: list[tuple[float, float]] = []
-        self.kernels = Kernels()
+        self.kernels = ComputeEngine()
         self._launch_s = launch_s
         self._copying = defaultdict[bool, CopyEngine](lambda: CopyEngine(self.account.stream()))  # by `to_host`
-        self._default = Stream(self)
+        self._default = DeviceStream(self)
         self.all_streams = [self._default]
-        self._lanes: dict[Hashable, Stream] = {}
+        self._lanes: dict[Hashable, DeviceStream] = {}
         self._launched = Signal()  # happens when the lane reaches the last exchange or batch that was issued
-        self._open: dict[Part, float] = {}  # pending exchanges and their timeouts, in the order of issue
-        self._current: dict[Activity, Stream] = {}
+        self._open: dict[ExchangePart, float] = {}  # pending exchanges and their timeouts, in the order of issue
+        self._current: dict[Activity, DeviceStream] = {}
 
     @override
     def charge(self, launch_s: float, run_s: float) -> None:
@@ -262,7 +262,7 @@ class StreamDevice(Device):
     @override
     def work(
         self,
-        part: Part,
+        part: ExchangePart,
         tensors: Sequence[torch.Tensor],
         source: Callable[[], int],
         timeout_s: float,
@@ -294,7 +294,7 @@ class StreamDevice(Device):
         lane.put(part.ended)  # later exchanges of the lane wait for this one
         return self._make_work(part, tensors, source, timeout_s, partial(self._let_stream_wait, part, blocks))
 
-    def _get_lane(self, key: Hashable) -> Stream:
+    def _get_lane(self, key: Hashable) -> DeviceStream:
         if key not in self._lanes:
             self._lanes[key] = self.new_stream(carries=True)
         return self._lanes[key]
@@ -318,7 +318,7 @@ class StreamDevice(Device):
     @override
     def synchronize(self, collectives: bool = True) -> None:
         """Let the host wait for all streams. Without `collectives`, it skips the lanes of pending collectives."""
-        skipped_lanes: list[Stream | None] = []
+        skipped_lanes: list[DeviceStream | None] = []
         if not collectives:
             skipped_lanes = [self._lanes.get(part.lane) for part in self._open if not part.is_message]
         marks = [stream.mark() for stream in self.all_streams if stream not in skipped_lanes]
@@ -329,18 +329,18 @@ class StreamDevice(Device):
     def mark(self) -> Signal:
         return self.current_stream().mark()
 
-    def new_stream(self, carries: bool = False) -> Stream:
+    def new_stream(self, carries: bool = False) -> DeviceStream:
         """Create a new, idle stream."""
-        stream = Stream(self, carries)
+        stream = DeviceStream(self, carries)
         self.all_streams.append(stream)
         return stream
 
-    def current_stream(self) -> Stream:
+    def current_stream(self) -> DeviceStream:
         """Return the stream to which the current activity issues work."""
         return self._current.get(self._engine.current, self._default)
 
     @contextmanager
-    def stream(self, stream: Stream | None) -> Iterator[None]:
+    def stream(self, stream: DeviceStream | None) -> Iterator[None]:
         """Let the current activity issue its work in this block to `stream`; None changes nothing."""
         before = self.current_stream()
         self.issue_to(stream or before)
@@ -349,7 +349,7 @@ class StreamDevice(Device):
         finally:
             self.issue_to(before)
 
-    def issue_to(self, stream: Stream) -> None:
+    def issue_to(self, stream: DeviceStream) -> None:
         """Let the current activity issue its work to `stream` from now on."""
         self._current[self._engine.current] = stream
 
@@ -373,7 +373,7 @@ class StreamDevice(Device):
             if part is not None and not part.ended.happened:  # otherwise the device is still computing
                 raise self._abort_exchange(part, timeout_s)
 
-    def hold(self, part: Part, timeout_s: float) -> None:
+    def hold(self, part: ExchangePart, timeout_s: float) -> None:
         """Block the host until the result tensors of an operation are filled, without spending virtual time.
 
         Raises:
@@ -388,7 +388,7 @@ class StreamDevice(Device):
         except TimedOut:
             raise self._abort_exchange(part, timeout_s) from None
 
-    def _let_stream_wait(self, part: Part, blocks: bool, timeout_s: float) -> None:
+    def _let_stream_wait(self, part: ExchangePart, blocks: bool, timeout_s: float) -> None:
         """Make the current stream wait for an exchange, and for a barrier the host too, as ProcessGroupNCCL does."""
         self.hold(part, timeout_s)
         stream = self.current_stream()
@@ -396,7 +396,7 @@ class StreamDevice(Device):
         if blocks:
             stream.synchronize()
 
-    def _abort_exchange(self, part: Part, timeout_s: float) -> ExchangeTimedOut:
+    def _abort_exchange(self, part: ExchangePart, timeout_s: float) -> ExchangeTimedOut:
         """Abort an exchange, as ProcessGroupNCCL's watchdog does, so that the stream continues."""
         error = ExchangeTimedOut(part, timeout_s, self.host_s())
         if not part.ended.happened:
@@ -407,7 +407,7 @@ class StreamDevice(Device):
         part = next(iter(self._open), None)
         return "its device" if part is None else f"its device, which waits for {part.waited_for()}"
 
-    def _record_end(self, part: Part) -> None:
+    def _record_end(self, part: ExchangePart) -> None:
         del self._open[part]
         self.account.exchanged(part)
         if self.share and part.slows_kernels and part.began_s < part.ended.at_s:

@@ -51,7 +51,7 @@ class _Lock:
     queue: list[tuple[float, int, int, Signal]] = field(default_factory=list)
 
 
-class Locks:
+class FifoLocks:
     """The locks of a run. Activities get a lock in the order of arrival; ties go to the lowest rank.
 
     Args:

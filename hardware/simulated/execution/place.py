@@ -11,7 +11,7 @@ import torch.distributed as dist
 
 from hardware.simulated.costs.compute import Charge, Compute, Made, Roofline
 from hardware.simulated.costs.cuda_composites import Charger
-from hardware.simulated.costs.repeats.tally import Tally
+from hardware.simulated.costs.repeats.tally import ChargeTally
 from hardware.simulated.devices.device import Device
 from hardware.simulated.devices.host_memory import SimulatedHostMemory
 from hardware.simulated.devices.packing import Packer
@@ -348,7 +348,7 @@ class SimulatedPlace(MemoryPlace):
             yield
 
     @contextmanager
-    def _watch_operators(self, compute: Compute, charge: Charge, tally: Tally | None) -> Iterator[None]:
+    def _watch_operators(self, compute: Compute, charge: Charge, tally: ChargeTally | None) -> Iterator[None]:
         """Run a block under the meter of the rank's device."""
         activity = self._machine.engine.current
         values = self._machine.values

@@ -7,7 +7,7 @@ from functools import cache, partial
 from typing import Any
 
 from hardware.base import Execution
-from hardware.simulated.costs.repeats.mode import Repeats
+from hardware.simulated.costs.repeats.mode import KnownPrices
 from hardware.simulated.execution import lockstep, timeline
 from hardware.simulated.execution.deaths import death_metrics, look_at_the_end, reporting_death
 from hardware.simulated.execution.description import Description
@@ -35,7 +35,7 @@ def train(hardware: Description, program: Program, progress: Callable[[int], Non
     with switched(hardware.tf32), values.opened():
         if values.is_on_gpu:  # all ranks share one copy of the data that the problem keeps on its device
             program = replace(program, problem=program.problem.to(values.device))
-        repeats = Repeats(hardware.devices)
+        repeats = KnownPrices(hardware.devices)
         begin_s = time.perf_counter()
         # After a restart, the machine's slowdowns and link changes go on from the time that has been spent.
         hardware_now = since(hardware, program.attempt.spent.total_s)

@@ -8,12 +8,12 @@ import torch
 from hardware.simulated.communication.fabric import Fabric
 from hardware.simulated.communication.values import described
 from hardware.simulated.costs.compute import Compute
-from hardware.simulated.costs.repeats.mode import Repeats
+from hardware.simulated.costs.repeats.mode import KnownPrices
 from hardware.simulated.devices.mixed import device_of
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.engine.pause import Pause
-from hardware.simulated.engine.turns import Locks, Meeting
+from hardware.simulated.engine.turns import FifoLocks, Meeting
 from hardware.simulated.execution.clock_start import ClockStart
 from hardware.simulated.execution.probe_wait import ProbeWait
 from hardware.simulated.execution.real_values import RealValues
@@ -71,7 +71,8 @@ class Machine:
     values: RealValues = field(default_factory=RealValues)  # the real processors that compute for the ranks
     monitor: Monitor = field(default_factory=lambda: Monitor(lambda samples: None))
     pause: Pause = field(default_factory=Pause)
-    repeats: Repeats = field(default_factory=Repeats)  # the prices of operators that the ranks have found so far
+    # The prices of operators that the ranks have found so far.
+    repeats: KnownPrices = field(default_factory=KnownPrices)
 
     compute_from_rank: Mapping[int, Compute] = field(default_factory=dict)
     stored: dict[str, object] = field(default_factory=dict)  # the values of `worker.memory.put`
@@ -83,7 +84,7 @@ class Machine:
         self.probe_wait = ProbeWait(self.engine, self.num_ranks - self.num_servers)
         self.wake_up = Signal()  # the next call of `Place.wake_resting`
         self.untimed = UntimedCollectives(self.engine)
-        self.locks = Locks(self.engine, self.transfer_s)
+        self.locks = FifoLocks(self.engine, self.transfer_s)
 
     def compute_of(self, rank: int) -> Compute:
         """Return the device of a rank."""

@@ -6,13 +6,13 @@ from functools import cached_property, partial
 
 from hardware.base import WorkerReport
 from hardware.simulated.costs.pace import Pace
-from hardware.simulated.devices.account import Split
+from hardware.simulated.devices.account import TimeSplit
 from hardware.simulated.devices.device import Device, HostDevice
 from hardware.simulated.devices.shared_core import SharedCore
 from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.execution.run_state import Machine
-from hardware.simulated.network.links import Traffic
+from hardware.simulated.network.links import LinkTraffic
 from hardware.simulated.network.protocol import Nccl
 from hardware.simulated.torch_backend import torch_world
 from hardware.simulated.watchdog.stuck_ranks import Watchdog
@@ -53,7 +53,7 @@ class Simulation:
             place.timelines.account.events_kept = events_kept(len(self.places))
         self.failure: BaseException | None = None
         self._seed = seed
-        self._setup_traffic: dict[str, Traffic] = {}  # what the links had carried when the run's clock started
+        self._setup_traffic: dict[str, LinkTraffic] = {}  # what the links had carried when the run's clock started
         machine.start.schedules += [pace.schedule_slowdowns for pace in paces.values()]
         machine.start.schedules.append(machine.fabric.links.schedule_changes)
         machine.start.started.then(self._leave_out_setup)
@@ -115,12 +115,12 @@ class Simulation:
             for place, split in zip(self.places, self.splits(), strict=True)
         ]
 
-    def splits(self) -> list[Split]:
+    def splits(self) -> list[TimeSplit]:
         """Return how each simulated rank spent its time, including hidden communication. Call it after the run."""
         return self._splits
 
     @cached_property
-    def _splits(self) -> list[Split]:
+    def _splits(self) -> list[TimeSplit]:
         return [place.timelines.account.split(place.finish_s) for place in self.places]
 
     def overlap_frac(self) -> float | None:
@@ -130,7 +130,7 @@ class Simulation:
         communication_s = hidden_s + sum(split.exposed_s for split in splits)
         return hidden_s / communication_s if communication_s else None
 
-    def traffic(self) -> dict[str, Traffic]:
+    def traffic(self) -> dict[str, LinkTraffic]:
         """Return the traffic of all links that carried anything, the busiest first. Times leave out the set-up."""
         fabric = self.machine.fabric
         links = fabric.links.traffic() | (fabric.host_route.traffic() if any(fabric.host_bytes) else {})

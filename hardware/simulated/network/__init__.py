@@ -1,12 +1,11 @@
 """The simulated network: topologies, the plans of collectives, and the transfers that carry them out.
 
 A `Network` describes a topology, and its `Wires` are the directed links and the routes over them. A `Protocol` turns a
-collective into a `Plan`: a list of *steps*, each with the *transfers* that begin together. A `Program` is a plan with
-its routes, and has nothing to do with the `Program` that workers run. A *job* is one execution of it, in which each
-rank has a *slot* in the solver's arrays.
+collective into a `Plan`: a list of *steps*, each with the *transfers* that begin together. A `TransferProgram` is a
+plan with its routes. A *job* is one execution of it, in which each rank has a *slot* in the solver's arrays.
 
-None of the five classes changes during a run. `Links` has all that does: the jobs in flight, and the `State` of
-arrays.py with each transfer's progress and each link's traffic. The solver's functions only work on that `State`.
+None of the five classes changes during a run. `SharedLinks` has all that does: the jobs in flight, and the
+`NetworkState` with each transfer's progress and each link's traffic. The solver's functions only work on that state.
 
 base.py      the interface of topologies; topologies.py, ethernet.py and server_hosts.py implement it
 graphs.py    finds the routes through any graph

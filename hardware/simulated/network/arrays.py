@@ -1,6 +1,6 @@
 """The state of a simulated network in flat arrays that compiled code reads and writes.
 
-The functions here enlarge the arrays, and keep the transfers in `State.heap` in the order of their next events.
+The functions here enlarge the arrays, and keep the transfers in `NetworkState.heap` in the order of their next events.
 """
 
 from functools import partial
@@ -13,8 +13,8 @@ from harness.kernels.native import inlined
 
 PAUSED, ENDED, FEW_TRANSFERS = range(3)  # why `solver.run` returns
 STARTS, FLOWS, TRAVELS = range(3)  # kinds of transfers; the start of a job counts as one
-# These index `State.counts`. The first five give the lengths of the lists of the same names. The others count the
-# transfers begun, the solutions of rates, the capacity changes applied, and the transfers begun with a limited rate.
+# These index `NetworkState.counts`. The first five give the lengths of the lists of the same names. The others count
+# the transfers begun, the solutions of rates, the capacity changes applied, and the transfers begun at a limited rate.
 HEAP, FREE, READY, OVER, DIRTY, SEQUENCE, MARK, CHANGE, LIMITED = range(9)
 
 _RANKS, _TRANSFERS, _HOPS, _WINDOW, _JOBS, _SENDS = 64, 256, 4, 8, 16, 256  # initial capacities
@@ -32,7 +32,7 @@ TRANSFER = np.dtype(  # "key" is the time of its next event, and "position" its 
         for name in ("kind", "sequence", "position", "mark", "source", "destination", "step", "route", "hops")
     ]
 )
-SEND = np.dtype(  # "most" is the highest rate in bytes/s, and "route" is where its links begin in `State.routes`
+SEND = np.dtype(  # "most" is the highest rate in bytes/s, and "route" is where its links begin in `NetworkState.routes`
     [(name, "f8") for name in ("wire_bytes", "payload_bytes", "latency_s", "most")]
     + [(name, "i8") for name in ("destination", "route", "hops")]
 )
@@ -40,11 +40,11 @@ RANK = np.dtype(  # "step" is the next step to send, and "sending" counts its tr
     [(name, "i8") for name in ("job", "step", "round", "sending", "prefix", "prefix_round", "queued", "over")]
     + [(name, "i8") for name in ("waits", "first_waiter", "next_waiter")]  # a list of the ranks that wait for a rank
 )
-# "first" is a job's first index in `State.ranks`, and "busy" counts its ranks that have not ended.
+# "first" is a job's first index in `NetworkState.ranks`, and "busy" counts its ranks that have not ended.
 JOB = np.dtype([(name, "i8") for name in ("ranks", "first", "depth", "steps", "offsets", "expect", "until", "busy")])
 
 
-class State(NamedTuple):
+class NetworkState(NamedTuple):
     """The whole state of a network.
 
     The transfers on a link form a linked list: node `transfer * hops + hop` of `nodes` holds the next and the previous
@@ -76,7 +76,7 @@ class State(NamedTuple):
     change_capacity: np.ndarray  # (changes,) its capacity in bytes/s from then on
 
 
-def idle(network: Network, names: list[str], bandwidth: np.ndarray) -> State:
+def idle(network: Network, names: list[str], bandwidth: np.ndarray) -> NetworkState:
     """Return the state of a network that carries nothing.
 
     Args:
@@ -101,7 +101,7 @@ def idle(network: Network, names: list[str], bandwidth: np.ndarray) -> State:
     integers = partial(np.zeros, dtype=np.int64)
     counts = integers(9)
     counts[FREE] = _TRANSFERS
-    return State(
+    return NetworkState(
         clock=np.array([0.0, np.inf]),
         counts=counts,
         links=links,
@@ -133,7 +133,7 @@ def longer(array: np.ndarray) -> np.ndarray:
     return np.concatenate([array, np.zeros_like(array)])
 
 
-def more_transfers(s: State) -> State:
+def more_transfers(s: NetworkState) -> NetworkState:
     """Return the state with room for twice as many transfers."""
     size = len(s.transfers)
     free = longer(s.free)
@@ -145,7 +145,7 @@ def more_transfers(s: State) -> State:
     )
 
 
-def more_hops(s: State, hops: int) -> State:
+def more_hops(s: NetworkState, hops: int) -> NetworkState:
     """Return the state with room for routes of this many hops."""
     old_hops = s.nodes.shape[1]
     if hops <= old_hops:
@@ -160,7 +160,7 @@ def _renumber_nodes(nodes: np.ndarray, old_hops: int, hops: int) -> np.ndarray:
     return np.where(nodes >= 0, nodes // old_hops * hops + nodes % old_hops, nodes)
 
 
-def wider_window(s: State) -> State:
+def wider_window(s: NetworkState) -> NetworkState:
     """Return the state with room for twice as many steps in flight per rank."""
     width = s.window.shape[1]
     window = np.zeros((len(s.window), 2 * width), np.int64)
@@ -180,7 +180,7 @@ class Appended:
     def __init__(self) -> None:
         self.used = dict.fromkeys(("sends", "routes", "offsets", "expect", "until"), 0)
 
-    def append(self, s: State, **rows: np.ndarray) -> State:
+    def append(self, s: NetworkState, **rows: np.ndarray) -> NetworkState:
         """Append rows to the arrays of the given names and return the state."""
         for name, values in rows.items():
             begin = self.used[name]
@@ -194,7 +194,7 @@ class Appended:
         return s
 
 
-def moved(s: State, begins: np.ndarray, shifts: np.ndarray) -> None:
+def moved(s: NetworkState, begins: np.ndarray, shifts: np.ndarray) -> None:
     """Update the jobs and transfers in flight after their programs have moved within the arrays.
 
     Args:

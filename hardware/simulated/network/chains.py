@@ -8,7 +8,7 @@ long as one hop takes, whatever the number of ranks (NCCL, src/device/broadcast.
 import numpy as np
 
 from hardware.simulated.network import rails
-from hardware.simulated.network.plans import Plan, Step, step
+from hardware.simulated.network.plans import Plan, TransferStep, step
 
 
 def broadcast(hosts: np.ndarray, payload_bytes: float, root: int, slices: int, in_flight: int) -> Plan:
@@ -51,5 +51,5 @@ def _plan_along_chains(chains: list[list[int]], payload_bytes: float, slices: in
         rounds.append((step((chain[hop], chain[hop + 1], slice_bytes / len(chains)) for chain in chains), 1))
     if slices > 1 and num_ranks > 1:
         sources, destinations, fractions = rails.edges(chains)  # the fraction of the chains that use each hop
-        rounds.append((Step(sources, destinations, slice_bytes * fractions), slices - 1))
+        rounds.append((TransferStep(sources, destinations, slice_bytes * fractions), slices - 1))
     return Plan(num_ranks, tuple(rounds), depth, rings=len(chains))

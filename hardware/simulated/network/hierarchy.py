@@ -7,7 +7,7 @@ Between sites this assumes a library that knows the sites, and whose buffers are
 import numpy as np
 
 from hardware.simulated.network import plans
-from hardware.simulated.network.plans import Plan, Step, step
+from hardware.simulated.network.plans import Plan, TransferStep, step
 
 
 def hierarchical_all_reduce(hosts: np.ndarray, payload_bytes: float) -> Plan:
@@ -69,7 +69,7 @@ def _plan_rings(num_ranks: int, groups: list[np.ndarray], chunk_bytes: float, nu
         return Plan(num_ranks, ())
     sources = np.concatenate(groups)
     destinations = np.concatenate([np.roll(group, -1) for group in groups])
-    return Plan(num_ranks, ((Step(sources, destinations, np.full(len(sources), chunk_bytes)), num_steps),))
+    return Plan(num_ranks, ((TransferStep(sources, destinations, np.full(len(sources), chunk_bytes)), num_steps),))
 
 
 def _plan_through_first_ranks(num_ranks: int, groups: list[np.ndarray], payload_bytes: float) -> Plan:

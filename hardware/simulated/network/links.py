@@ -2,7 +2,7 @@
 
 A *plan* says which rank sends how many bytes to which. A *program* is a plan with its routes, in the form of arrays,
 and a *job* is one execution of a program by the compiled `solver`. Each rank of a job has a *slot* in the solver's
-arrays. This module fills those arrays, and keeps the solver in step with SimPy's clock. Read `Links.begin` first.
+arrays. This module fills those arrays, and keeps the solver in step with SimPy's clock. Read `SharedLinks.begin` first.
 """
 
 from collections import defaultdict
@@ -18,18 +18,18 @@ from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network import arrays, solver
 from hardware.simulated.network.base import Network
 from hardware.simulated.network.plans import Plan
-from hardware.simulated.network.program import Program, lockstep_s
+from hardware.simulated.network.program import TransferProgram, lockstep_s
 from hardware.simulated.network.program import program as build_program
 
 Ended = Callable[[np.ndarray], None]  # is called with the ranks of a plan that have just ended
-Carried = tuple[str, np.ndarray, np.ndarray]  # a field of `Traffic`, some links, and the amounts to add to them
+Carried = tuple[str, np.ndarray, np.ndarray]  # a field of `LinkTraffic`, some links, and the amounts to add to them
 
 _KEPT_BYTES = 32 * 2**20  # the size of the cache of programs
 _NOW, _NEXT_EVENT = range(2)  # the indices of the solver's clock
 
 
 @dataclass(frozen=True)
-class Traffic:
+class LinkTraffic:
     """The traffic that one link has carried.
 
     Args:
@@ -50,7 +50,7 @@ class Traffic:
 class _Alone:
     """The program `made` while it has the links to itself. Its end is known in closed form, so it skips the solver."""
 
-    made: Program
+    made: TransferProgram
     ended: Ended
     begin_s: float
     end_s: float
@@ -66,7 +66,7 @@ class _Starts(NamedTuple):
 
 
 class AnyLinks(Protocol):
-    """The methods of `Links` that a run uses."""
+    """The methods of `SharedLinks` that a run uses."""
 
     def carry(self, plan: Plan, devices: np.ndarray, ended: Ended) -> None:
         """Begin a plan now."""
@@ -74,14 +74,14 @@ class AnyLinks(Protocol):
     def schedule_changes(self, origin_s: float) -> None:
         """Let the times of the links' changes count from `origin_s`."""
 
-    def traffic(self) -> dict[str, Traffic]:
+    def traffic(self) -> dict[str, LinkTraffic]:
         """Return what each link has carried so far, by name."""
 
     def broken(self) -> list[str]:
         """Return the links that have transfers in flight but no bandwidth."""
 
 
-class Links:
+class SharedLinks:
     """Runs plans on the network's links, which concurrent transfers share max-min fairly.
 
     The solver runs ahead of SimPy's clock up to the earliest time at which another plan could begin. A plan that is
@@ -101,14 +101,14 @@ class Links:
         self._change_run_s = self._state.change_s.copy()  # when bandwidths change, on the run's clock
 
         # Programs are cached, since a run repeats its exchanges.
-        self._programs: dict[tuple[Plan, bytes], Program] = {}  # by plan and devices
+        self._programs: dict[tuple[Plan, bytes], TransferProgram] = {}  # by plan and devices
         self._programs_bytes = 0
-        self._stored: dict[Program, _Starts] = {}  # those that have been copied into the solver's arrays
+        self._stored: dict[TransferProgram, _Starts] = {}  # those that have been copied into the solver's arrays
         self._appended = arrays.Appended()
         self._kept_sends = _KEPT_BYTES // arrays.SEND.itemsize  # with more stored sends, unused programs are dropped
 
         # The solver runs these jobs.
-        self._jobs: dict[int, tuple[Program, Ended]] = {}
+        self._jobs: dict[int, tuple[TransferProgram, Ended]] = {}
         self._free_jobs: list[int] = []  # a heap of unused job indices
         self._slots: dict[int, list[int]] = defaultdict(list)  # the first slots of free blocks, by block size
         self._ranks_used = 0  # the number of slots in all blocks, including free ones
@@ -116,8 +116,10 @@ class Links:
 
         # A lone program skips the solver. Its duration and traffic are cached until a bandwidth changes.
         self._alone: _Alone | None = None
-        self._lockstep: dict[Program, tuple[int, float | None]] = {}  # (number of changes, the program's duration)
-        self._last_alone: tuple[tuple[Program, int], list[Carried]] | None = None  # ((program, changes), its traffic)
+        # By program: the number of changes, and the program's duration.
+        self._lockstep: dict[TransferProgram, tuple[int, float | None]] = {}
+        # A program with the number of changes, and its traffic.
+        self._last_alone: tuple[tuple[TransferProgram, int], list[Carried]] | None = None
 
         # SimPy calls `_wake` at the times that `_wake_at` has set, but only the newest of these wake-ups counts.
         self._turn = 0  # the number of the newest wake-up
@@ -133,7 +135,7 @@ class Links:
         """
         self.begin(self._get_program(plan, devices), ended)
 
-    def begin(self, made: Program, ended: Ended) -> None:
+    def begin(self, made: TransferProgram, ended: Ended) -> None:
         """Begin the program `made` now; see `carry`."""
         plan = made.plan
         begin_s = self._env.now + plan.setup_s
@@ -166,12 +168,12 @@ class Links:
         if self._jobs and not self._over:
             self._wake_at(max(self._env.now, self._state.clock[_NOW]))
 
-    def traffic(self) -> dict[str, Traffic]:
+    def traffic(self) -> dict[str, LinkTraffic]:
         """Return what each link has carried so far, by name."""
-        return {name: Traffic(*row) for name, row in zip(self._wires.names, self.carried().T.tolist(), strict=True)}
+        return {name: LinkTraffic(*row) for name, row in zip(self._wires.names, self.carried().T.tolist(), strict=True)}
 
     def carried(self) -> np.ndarray:
-        """Return the fields of `Traffic` for each link so far, shape (4, links)."""
+        """Return the fields of `LinkTraffic` for each link so far, shape (4, links)."""
         links = self._state.links
         return np.stack([links[name] for name in ("payload_bytes", "wire_bytes", "busy_s", "load_s")])
 
@@ -181,7 +183,7 @@ class Links:
         has_transfers = links["head"] >= 0
         return [self._wires.names[link] for link in np.flatnonzero((links["capacity"] <= 0.0) & has_transfers)]
 
-    def _get_program(self, plan: Plan, devices: np.ndarray) -> Program:
+    def _get_program(self, plan: Plan, devices: np.ndarray) -> TransferProgram:
         """Return the program of a plan on these devices, from the cache if possible."""
         key = plan, devices.tobytes()
         if key not in self._programs:
@@ -193,7 +195,7 @@ class Links:
             self._programs_bytes += self._programs[key].nbytes + plan.nbytes
         return self._programs[key]
 
-    def _lockstep_s(self, program: Program) -> float | None:
+    def _lockstep_s(self, program: TransferProgram) -> float | None:
         """Return how long a program takes alone at the present bandwidths; None if its ranks are not in lockstep."""
         num_changes = self._apply_past_changes()
         num_changes_then, taken_s = self._lockstep.get(program, (None, None))
@@ -307,7 +309,7 @@ class Links:
                 self._slots[_round_up_to_power_of_two(program.plan.num_ranks)].append(first_slot)
             self._over.append((ended, np.array([slot - first_slot for slot in ended_slots])))
 
-    def _start_job(self, program: Program, ended: Ended, begin_s: float) -> None:
+    def _start_job(self, program: TransferProgram, ended: Ended, begin_s: float) -> None:
         """Let the solver execute a program from `begin_s` on."""
         starts = self._store(program)
         num_ranks = program.plan.num_ranks
@@ -347,7 +349,7 @@ class Links:
             )
         return first_slot
 
-    def _store(self, program: Program) -> _Starts:
+    def _store(self, program: TransferProgram) -> _Starts:
         """Store a program in the solver's arrays unless it is there already, and return where it begins."""
         if program not in self._stored:
             if self._appended.used["sends"] > self._kept_sends:
@@ -355,7 +357,7 @@ class Links:
             self._append(program)
         return self._stored[program]
 
-    def _append(self, program: Program) -> None:
+    def _append(self, program: TransferProgram) -> None:
         """Copy a program to the end of the solver's arrays, and shift its indices of sends and routes to match."""
         used = self._appended.used
         self._stored[program] = _Starts(used["offsets"], used["expect"], used["until"], used["routes"])
@@ -392,7 +394,7 @@ def _round_up_to_power_of_two(num_ranks: int) -> int:
     return 1 << (num_ranks - 1).bit_length()
 
 
-def _count_traffic_alone(program: Program, links: np.ndarray) -> Iterator[Carried]:
+def _count_traffic_alone(program: TransferProgram, links: np.ndarray) -> Iterator[Carried]:
     """Yield the traffic of each round of a program that has the links to itself."""
     for index, (_, times) in enumerate(program.plan.rounds):
         sends = program.sends[program.offsets[index, 0] : program.offsets[index, -1]]

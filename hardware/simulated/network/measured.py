@@ -24,7 +24,7 @@ import numpy as np
 
 from hardware.simulated.network import plans, rails
 from hardware.simulated.network.base import Network, Wires
-from hardware.simulated.network.plans import Plan, Step
+from hardware.simulated.network.plans import Plan, TransferStep
 
 RINGS = ("all_gather", "reduce_scatter", "all_reduce")  # the kinds that stand in for each other, the preferred first
 KINDS = (*RINGS, "all_to_all")
@@ -220,7 +220,7 @@ def _send_at_once(kind: str, hosts: np.ndarray, sent_bytes: float, inside_frac: 
         plan = plans.direct_all_to_all(count, sent_bytes * count / (count - 1))
     else:
         ranks = np.arange(count)
-        ring = Step(ranks, (ranks + 1) % count, np.full(count, sent_bytes))
+        ring = TransferStep(ranks, (ranks + 1) % count, np.full(count, sent_bytes))
         plan = rails.on_rails(Plan(count, ((ring, 1),)), hosts)
     if not np.ptp(hosts):
         return plan

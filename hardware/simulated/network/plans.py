@@ -42,7 +42,7 @@ import numpy as np
 
 
 @dataclass(frozen=True, eq=False)
-class Step:
+class TransferStep:
     """Transfers that begin together: `payload_bytes[i]` from rank `sources[i]` to rank `destinations[i]`."""
 
     sources: np.ndarray  # (transfers,) int64
@@ -73,7 +73,7 @@ class Plan:
     """
 
     num_ranks: int
-    rounds: tuple[tuple[Step, int], ...]
+    rounds: tuple[tuple[TransferStep, int], ...]
     depth: int = 1
     setup_s: float = 0.0
     overhead_s: float = 0.0
@@ -99,7 +99,7 @@ class Plan:
             return np.where(payload_bytes > 0, np.minimum(most, payload_bytes / self.efficiency / self.gap_s), most)
         return most
 
-    def latencies_s(self, step: Step, routed_s: np.ndarray) -> np.ndarray:
+    def latencies_s(self, step: TransferStep, routed_s: np.ndarray) -> np.ndarray:
         """Return the latency of each transfer of a step, including what the library adds.
 
         Args:
@@ -139,7 +139,7 @@ class Plan:
         """The approximate memory of the plan's arrays, in bytes."""
         return 500 + sum(500 + 3 * step.sources.nbytes for step, _ in self.rounds)  # a step has three arrays
 
-    def steps(self) -> Iterator[Step]:
+    def steps(self) -> Iterator[TransferStep]:
         """Yield all steps in order, repetitions included."""
         for step, times in self.rounds:
             for _ in range(times):
@@ -179,7 +179,7 @@ def pipelined(ring: Plan, segments: int, in_flight: int) -> Plan:
         raise ValueError(f"in_flight must be in [1, {segments}], got {in_flight}")
     rounds = []
     for step, times in ring.rounds:
-        rounds.append((Step(step.sources, step.destinations, step.payload_bytes / segments), times * segments))
+        rounds.append((TransferStep(step.sources, step.destinations, step.payload_bytes / segments), times * segments))
     return replace(ring, rounds=tuple(rounds), depth=in_flight)
 
 
@@ -195,7 +195,7 @@ def switched_all_reduce(num_ranks: int, payload_bytes: float) -> Plan:
     The switch is not a rank, so the plan lets every rank send to the next one instead.
     """
     ranks = np.arange(num_ranks)
-    once = Step(ranks, (ranks + 1) % num_ranks, np.full(num_ranks, payload_bytes))
+    once = TransferStep(ranks, (ranks + 1) % num_ranks, np.full(num_ranks, payload_bytes))
     return Plan(num_ranks, ((once, 1),) if num_ranks > 1 else ())
 
 
@@ -212,11 +212,11 @@ def unequal_all_to_all(parts: np.ndarray) -> Plan:
     """
     ranks = np.arange(len(parts))
     if len(parts) > 2 and (np.count_nonzero(parts, axis=1) == 1).all() and not parts.diagonal().any():
-        return Plan(len(parts), ((Step(ranks, parts.argmax(1), parts.max(1).astype(np.float64)), 1),))
+        return Plan(len(parts), ((TransferStep(ranks, parts.argmax(1), parts.max(1).astype(np.float64)), 1),))
     steps = []
     for k in range(1, len(parts)):
         targets = (ranks + k) % len(parts)
-        steps.append(Step(ranks, targets, parts[ranks, targets].astype(np.float64)))
+        steps.append(TransferStep(ranks, targets, parts[ranks, targets].astype(np.float64)))
     return Plan(len(parts), tuple((step, 1) for step in steps))
 
 
@@ -226,7 +226,7 @@ def at_once(plan: Plan) -> Plan:
     if not steps:
         return plan
     columns = zip(*((step.sources, step.destinations, step.payload_bytes) for step in steps), strict=True)
-    return Plan(plan.num_ranks, ((Step(*map(np.concatenate, columns)), 1),))
+    return Plan(plan.num_ranks, ((TransferStep(*map(np.concatenate, columns)), 1),))
 
 
 def direct_all_to_all(num_ranks: int, payload_bytes: float) -> Plan:
@@ -265,22 +265,25 @@ def message(payload_bytes: float) -> Plan:
     return Plan(2, ((step([(0, 1, payload_bytes)]), 1),))
 
 
-def step(transfers: Iterable[tuple[int, int, float]]) -> Step:
+def step(transfers: Iterable[tuple[int, int, float]]) -> TransferStep:
     """Return the step with these transfers (source, destination, payload bytes)."""
     rows = list(transfers)
     table = np.array(rows, np.float64).reshape(len(rows), 3)
-    return Step(table[:, 0].astype(np.int64), table[:, 1].astype(np.int64), table[:, 2].copy())
+    return TransferStep(table[:, 0].astype(np.int64), table[:, 1].astype(np.int64), table[:, 2].copy())
 
 
-def backwards(one: Step) -> Step:
+def backwards(one: TransferStep) -> TransferStep:
     """Return the step with every transfer in the opposite direction."""
-    return Step(one.destinations, one.sources, one.payload_bytes)
+    return TransferStep(one.destinations, one.sources, one.payload_bytes)
 
 
 def notified(plan: Plan) -> Plan:
     """Return the plan preceded by a step in which all receivers notify their senders that they are ready."""
     notices = at_once(reverse(plan))
-    empty = ((Step(step.sources, step.destinations, 0.0 * step.payload_bytes), times) for step, times in notices.rounds)
+    empty = (
+        (TransferStep(step.sources, step.destinations, 0.0 * step.payload_bytes), times)
+        for step, times in notices.rounds
+    )
     return one_by_one(plan.num_ranks, replace(notices, rounds=tuple(empty)), plan)
 
 
@@ -304,5 +307,5 @@ def _plan_shifts(num_ranks: int, distances: Iterable[int], part_bytes: float) ->
 
 def _plan_ring(num_ranks: int, payload_bytes: float, num_steps: int) -> Plan:
     ranks = np.arange(num_ranks)
-    once = Step(ranks, (ranks + 1) % num_ranks, np.full(num_ranks, payload_bytes / num_ranks))
+    once = TransferStep(ranks, (ranks + 1) % num_ranks, np.full(num_ranks, payload_bytes / num_ranks))
     return Plan(num_ranks, ((once, num_steps),) if num_steps else ())

@@ -6,11 +6,11 @@ import numpy as np
 
 from hardware.simulated.network import arrays
 from hardware.simulated.network.base import Wires
-from hardware.simulated.network.plans import Plan, Step
+from hardware.simulated.network.plans import Plan, TransferStep
 
 
 @dataclass(frozen=True, eq=False)
-class Program:
+class TransferProgram:
     """A collective's plan, flattened into arrays of transfers and routes.
 
     Args:
@@ -41,7 +41,7 @@ class Program:
         return int(self.until[-1]) if len(self.until) else 0
 
 
-def program(plan: Plan, devices: np.ndarray, wires: Wires) -> Program:
+def program(plan: Plan, devices: np.ndarray, wires: Wires) -> TransferProgram:
     """Return the program of a plan whose ranks are on these devices."""
     tables = [_tabulate_sends(step, plan, devices, wires) for step, _ in plan.rounds]
     # A plan without rounds gets one empty table, since `np.concatenate` needs an array. So the zips cannot be strict.
@@ -54,7 +54,7 @@ def program(plan: Plan, devices: np.ndarray, wires: Wires) -> Program:
     for round_sends, begin in zip(sends, route_begins, strict=False):
         round_sends["route"] += begin  # it becomes an index into the routes of all rounds
     offsets = [begin + np.append(0, np.cumsum(sent)) for begin, sent in zip(send_begins, num_sent, strict=False)]
-    return Program(
+    return TransferProgram(
         plan,
         until=np.cumsum([times for _, times in plan.rounds], dtype=np.int64),
         sends=np.concatenate(sends),
@@ -64,7 +64,7 @@ def program(plan: Plan, devices: np.ndarray, wires: Wires) -> Program:
     )
 
 
-def lockstep_s(made: Program, capacity: np.ndarray) -> float | None:
+def lockstep_s(made: TransferProgram, capacity: np.ndarray) -> float | None:
     """Return the duration of the program `made` if its ranks all run in lockstep, each on its own links.
 
     A step then takes tau to leave and alpha to arrive. With d steps in flight at the same time, step t begins at t tau
@@ -95,7 +95,7 @@ def lockstep_s(made: Program, capacity: np.ndarray) -> float | None:
     return last_step // depth * (tau + alpha) + last_step % depth * tau + tau + alpha
 
 
-def _time_round(program: Program, index: int, capacity: np.ndarray) -> tuple[float, float] | None:
+def _time_round(program: TransferProgram, index: int, capacity: np.ndarray) -> tuple[float, float] | None:
     """Return the seconds that transfers of a round take to leave and to arrive.
 
     Return None unless all transfers take the same time and share no link.
@@ -127,7 +127,7 @@ def _time_round(program: Program, index: int, capacity: np.ndarray) -> tuple[flo
 
 
 def _tabulate_sends(
-    step: Step, plan: Plan, devices: np.ndarray, wires: Wires
+    step: TransferStep, plan: Plan, devices: np.ndarray, wires: Wires
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Return a step's transfers sorted by source, their concatenated routes, and the number that each rank sends."""
     order = np.argsort(step.sources, kind="stable")
@@ -140,7 +140,7 @@ def _tabulate_sends(
     sends = np.zeros(len(order), arrays.SEND)
     sends["payload_bytes"] = step.payload_bytes[order]
     sends["wire_bytes"] = sends["payload_bytes"] / plan.efficiency
-    sends["latency_s"] = plan.latencies_s(Step(sources, destinations, sends["payload_bytes"]), routed_s)
+    sends["latency_s"] = plan.latencies_s(TransferStep(sources, destinations, sends["payload_bytes"]), routed_s)
     sends["most"] = plan.most_bytes_per_s(sends["payload_bytes"], routed_s)
     sends["destination"], sends["hops"] = destinations, used.sum(1)
     sends["route"] = np.append(0, np.cumsum(sends["hops"]))[:-1]

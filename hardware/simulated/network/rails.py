@@ -12,7 +12,7 @@ from itertools import pairwise
 
 import numpy as np
 
-from hardware.simulated.network.plans import Plan, Step
+from hardware.simulated.network.plans import Plan, TransferStep
 
 
 def on_rails(ring: Plan, hosts: np.ndarray) -> Plan:
@@ -28,7 +28,9 @@ def on_rails(ring: Plan, hosts: np.ndarray) -> Plan:
     if len(ring_ranks) == 1:
         return ring
     sources, destinations, fractions = edges([[*ranks, ranks[0]] for ranks in ring_ranks])
-    rounds = [(Step(sources, destinations, step.payload_bytes[0] * fractions), times) for step, times in ring.rounds]
+    rounds = [
+        (TransferStep(sources, destinations, step.payload_bytes[0] * fractions), times) for step, times in ring.rounds
+    ]
     return replace(ring, rounds=tuple(rounds), rings=len(ring_ranks))
 
 

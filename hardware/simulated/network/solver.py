@@ -5,7 +5,7 @@ follow the rule in plans.py. A *transfer* flows over the links of its route unti
 for its latency. When transfers begin or leave, the rates of those that share a link with them, directly or through
 others, are solved again, once per instant; no other transfer is considered.
 
-`s` is the `State` of arrays.py, `t` an index into `s.transfers`, and `slot` an index into `s.ranks`. A rank's *prefix*
+`s` is a `NetworkState`, `t` an index into `s.transfers`, and `slot` an index into `s.ranks`. A rank's *prefix*
 is the number of its first steps whose transfers have all arrived.
 """
 

@@ -7,7 +7,7 @@ from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.execution.run_state import Machine
 from hardware.simulated.prediction.collapse.links import CollapsedLinks
-from hardware.simulated.prediction.steps import Report, Steps
+from hardware.simulated.prediction.steps import RankSteps, ServerReport
 
 
 class PredictedPlace(SimulatedPlace):
@@ -20,7 +20,7 @@ class PredictedPlace(SimulatedPlace):
 
     def __init__(self, machine: Machine, rank: int, device: Device, is_asynchronous: bool, has_rounds: bool) -> None:
         super().__init__(machine, rank, device)
-        self.steps = Steps(device, machine.fabric.sent[rank])
+        self.steps = RankSteps(device, machine.fabric.sent[rank])
         self._on_output = device.memory.seen  # counts the memory of every operator's output
         self._is_asynchronous = is_asynchronous
         self._has_rounds = has_rounds
@@ -30,7 +30,7 @@ class PredictedPlace(SimulatedPlace):
         samples_before, updates_before = super().count(samples, updates, alone)
         if self._has_rounds:  # a server counts each result that it receives, and rounds are timed by these reports
             sent_bytes = sum(self._machine.fabric.sent_bytes)
-            self.steps.reports.append(Report(self.timelines.mark(), samples_before + samples, sent_bytes))
+            self.steps.reports.append(ServerReport(self.timelines.mark(), samples_before + samples, sent_bytes))
         return samples_before, updates_before
 
     @override

@@ -7,7 +7,7 @@ from statistics import fmean, harmonic_mean
 from typing import Any, NamedTuple
 
 from hardware.periods import SentLog
-from hardware.simulated.devices.account import Split
+from hardware.simulated.devices.account import TimeSplit
 from hardware.simulated.devices.device import Device
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.prediction.collapse.symmetry import Symmetry
@@ -25,7 +25,7 @@ from harness.core.program.program import Program
 from harness.errors import DoesNotFit, UserError
 
 
-class Report(NamedTuple):
+class ServerReport(NamedTuple):
     """A server's call of `observe`: when its device got there, and the samples and bytes of the run until then."""
 
     reached: Signal
@@ -33,7 +33,7 @@ class Report(NamedTuple):
     sent_bytes: int
 
 
-class Steps:
+class RankSteps:
     """The steps of one rank.
 
     Attributes:
@@ -46,7 +46,7 @@ class Steps:
         self.device = device
         self.sent = sent or SentLog()
         self.begins: list[Signal] = []
-        self.reports: list[Report] = []
+        self.reports: list[ServerReport] = []
 
     def begin(self) -> None:
         """Begin a step, after its batch has been sampled."""
@@ -57,7 +57,7 @@ class Steps:
         self.begins.append(self.device.mark())
         self.sent.cut()  # closes the log's entry for what was sent before this step
 
-    def split(self, window: Window) -> Split:
+    def split(self, window: Window) -> TimeSplit:
         """Return how the time of a window was spent."""
         return self.device.account.split(window.end_s).since(self.device.account.split(window.begin_s))
 
@@ -81,12 +81,12 @@ class Predicted:
         has_slow_links: whether bytes have passed a link that is slower than those of the measured runs.
     """
 
-    steps: dict[int, Steps]
+    steps: dict[int, RankSteps]
     finish_s: Sequence[float]
     num_ranks: int
     samples: float
     device_of: Callable[[int], Any]
-    servers: dict[int, Steps] = field(default_factory=dict)
+    servers: dict[int, RankSteps] = field(default_factory=dict)
     symmetry: Symmetry | None = None
     has_slow_links: bool = False
     cluster: Cluster = ONE_HOST

@@ -22,7 +22,7 @@ from hardware.periods import SCALARS_BYTES, are_connected, find_period, groups_i
 from hardware.simulated.prediction.collapse.symmetry import Symmetry
 from harness.core.program.program import Program
 from harness.problems.outline import whole_layout
-lazy from hardware.simulated.prediction.steps import Steps
+lazy from hardware.simulated.prediction.steps import RankSteps
 
 GROWTH = 4  # a run whose steps show no period is repeated with this many times as many
 MOST_STEPS = 1200  # no run is repeated if a worker would take more steps than this
@@ -43,7 +43,7 @@ class Window(NamedTuple):
     steps: int
 
 
-def ignore_statistics(steps: Sequence[Steps], program: Program) -> None:
+def ignore_statistics(steps: Sequence[RankSteps], program: Program) -> None:
     """Leave small payloads, such as losses, out of the logs of sent bytes, so that they cannot hide a rare exchange."""
     exchanges_in_every_step = program.algorithm.uses_standard_step and not program.algorithm.decentralised
     if not exchanges_in_every_step:
@@ -52,7 +52,7 @@ def ignore_statistics(steps: Sequence[Steps], program: Program) -> None:
             worker.sent.scalars_bytes = max(SCALARS_BYTES, STATISTICS * num_parameters)
 
 
-def period_of(steps: Sequence[Steps], program: Program, num_ranks: int, symmetry: Symmetry | None) -> int:
+def period_of(steps: Sequence[RankSteps], program: Program, num_ranks: int, symmetry: Symmetry | None) -> int:
     """Return the period that the algorithm states, or else the one that its steps show.
 
     Args:
@@ -101,7 +101,7 @@ def _add_translations(group: np.ndarray, symmetry: Symmetry) -> np.ndarray:
     return symmetry.siblings(group)
 
 
-def windows_of(steps: Sequence[Steps], finish_s: Sequence[float], period: int, program: Program) -> list[Window]:
+def windows_of(steps: Sequence[RankSteps], finish_s: Sequence[float], period: int, program: Program) -> list[Window]:
     """Return the whole periods of each simulated worker.
 
     A period ends when the step after it begins, since a run may end with messages of its own. A window reaches to the

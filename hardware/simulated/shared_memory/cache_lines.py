@@ -17,7 +17,7 @@ one waits. If lines *migrate*, one that another core has written becomes its rea
 claim (Stenstrom, Brorsson, Sandberg, ISCA 1993); otherwise reading leaves a copy with both.
 
 In the functions below, `touched` lists the coordinates of a sample, each of which has `block` parameters. A line holds
-2^`shift` parameters, and `base` is the model's first line. `costs` is a `Costs` of memory_records.py.
+2^`shift` parameters, and `base` is the model's first line. `costs` is an `UpdateCosts` of memory_records.py.
 """
 
 from collections.abc import Sequence

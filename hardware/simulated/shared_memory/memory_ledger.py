@@ -40,7 +40,7 @@ class Loaded(NamedTuple):
     touched: np.ndarray
 
 
-class Ledger(NamedTuple):
+class UpdateLedger(NamedTuple):
     """The counts of all updates.
 
     Args:

@@ -28,7 +28,7 @@ DOZE_SPREAD = 0.4  # fraction of `doze_s` by which it varies, up and down: seen 
 LOCK = np.dtype([("held", np.int64), ("last", np.int64), ("tickets", np.int64), ("serving", np.int64)])
 
 
-class Locks(NamedTuple):
+class LockQueues(NamedTuple):
     """The locks for which workers wait.
 
     Args:

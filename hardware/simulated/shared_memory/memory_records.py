@@ -28,9 +28,9 @@ WORKER = np.dtype(  # one record for each worker; its chunk is the samples that 
         ("weights", np.int64),  # address of its model
         ("num_weights", np.int64),
         ("hot", np.int64),  # address of its replica of the hottest coordinates
-        ("model", np.int64),  # index of its model in `Ledger.versions`
+        ("model", np.int64),  # index of its model in `UpdateLedger.versions`
         ("first_line", np.uint64),  # index of its model's first cache line in `Lines`
-        ("first_coordinate", np.uint64),  # index of its model's first coordinate in `Ledger.written`
+        ("first_coordinate", np.uint64),  # index of its model's first coordinate in `UpdateLedger.written`
         ("position", np.int64),  # index of its sample in its chunk
         ("count", np.int64),  # number of samples in its chunk
         ("row_s", np.float64),  # extra seconds to fetch a sample's row from its memory node
@@ -43,7 +43,7 @@ WORKER = np.dtype(  # one record for each worker; its chunk is the samples that 
 )
 
 
-class Costs(NamedTuple):
+class UpdateCosts(NamedTuple):
     """The seconds of each part of an update, and the sizes that determine these times."""
 
     sample_s: float  # seconds of computing per sample

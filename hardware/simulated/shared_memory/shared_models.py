@@ -20,9 +20,9 @@ from hardware.simulated.shared_memory import memory_ledger, memory_locks, memory
 from hardware.simulated.shared_memory.cache_lines import CacheLines
 from hardware.simulated.shared_memory.core_cache import row_bytes, row_lines
 from hardware.simulated.shared_memory.memory import SharedMemory
-from hardware.simulated.shared_memory.memory_ledger import TALLY, Ledger, Loaded
-from hardware.simulated.shared_memory.memory_locks import Locks
-from hardware.simulated.shared_memory.memory_records import Costs
+from hardware.simulated.shared_memory.memory_ledger import TALLY, Loaded, UpdateLedger
+from hardware.simulated.shared_memory.memory_locks import LockQueues
+from hardware.simulated.shared_memory.memory_records import UpdateCosts
 from hardware.simulated.shared_memory.row_caches import RowCaches
 from hardware.simulated.shared_memory.spans import PickedRows, list_spans
 from harness.core.checkpoints.counts import Counts
@@ -82,7 +82,7 @@ class SharedModels:
         self._sequential = [False] * num_ranks  # whether each rank visits rows in the order of storage
         self._rows = RowCaches(memory, num_ranks)
         self._samples = np.zeros((num_ranks, 0), np.int32)
-        self._ledger = Ledger(
+        self._ledger = UpdateLedger(
             np.zeros(0, memory_ledger.COORDINATE),
             np.zeros(0, np.int64),
             np.zeros(memory_ledger.STALENESS_BINS, np.int64),
@@ -271,7 +271,7 @@ class SharedModels:
         example = native_model(model)
         slots = model.slots.numpy() if isinstance(model, SplitModel) else np.empty(0, np.int32)
         weights = model.cold if isinstance(model, SplitModel) else model
-        costs = Costs(
+        costs = UpdateCosts(
             sample_s=cost.sample_s,
             nonzero_s=memory.sequential_rows * cost.nonzero_s,
             delay_s=float(access.delay_s),
@@ -299,7 +299,7 @@ class SharedModels:
         )
         return kernel.native(), example, slots, float(access.quantum), loaded, self._make_locks(access), costs
 
-    def _make_locks(self, access: Access) -> Locks:
+    def _make_locks(self, access: Access) -> LockQueues:
         words = access.words  # the locks' shared memory, in which those of coordinates begin at COORDINATES
         first_line = 0
         in_line = self._memory.line_bytes // access.words.itemsize  # the number of locks in a cache line
@@ -311,7 +311,7 @@ class SharedModels:
         state = np.zeros(1, memory_locks.LOCK)
         state["last"] = memory_records.NOBODY
         shift = in_line.bit_length() - 1
-        return Locks(access.code, state, np.zeros(len(words)), np.uint64(first_line), np.uint64(shift))
+        return LockQueues(access.code, state, np.zeros(len(words)), np.uint64(first_line), np.uint64(shift))
 
     def _begin_chunk(self, rank: int, model: Model, samples: torch.Tensor, learning_rate: float, salt: int) -> None:
         if len(samples) > self._samples.shape[1]:

@@ -12,14 +12,23 @@ import torch
 
 from hardware.simulated.communication import values
 from hardware.simulated.communication.channel import Channel
-from hardware.simulated.communication.exchange import Part
+from hardware.simulated.communication.exchange import ExchangePart
 from hardware.simulated.devices.device import ExchangeWork
-from hardware.simulated.devices.streams import Stream
+from hardware.simulated.devices.streams import DeviceStream
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.execution.follower import Follower
 from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.execution.simulation import Simulation
-from hardware.simulated.tapes.tape import KEPT_MARKS, Handle, Request, Shape, Tape, Track, get_sender, list_objects
+from hardware.simulated.tapes.tape import (
+    KEPT_MARKS,
+    ObjectHandle,
+    Request,
+    RunTape,
+    TapedTensor,
+    Track,
+    get_sender,
+    list_objects,
+)
 from harness.core.program.program import Program
 from harness.core.worker import Worker
 
@@ -28,10 +37,10 @@ _PARAMETERS = torch.zeros(1)
 _INDICES = torch.zeros(1, dtype=torch.int64)
 
 
-class Player(Follower):
+class TapePlayer(Follower):
     """Makes the requests of a tape. The run fails at the first answer that differs from the recorded one."""
 
-    def __init__(self, tape: Tape) -> None:
+    def __init__(self, tape: RunTape) -> None:
         self._tape = tape
 
     @override
@@ -60,10 +69,11 @@ class RankPlayer:
         self._place = place
         self._activity = place._machine.engine.current
         self._objects = list_objects(worker)
-        self._marks: deque[Signal] = deque(maxlen=KEPT_MARKS)  # the latest results of `Stream.mark`; see `Handle`
+        # The latest results of `DeviceStream.mark`; see `ObjectHandle`.
+        self._marks: deque[Signal] = deque(maxlen=KEPT_MARKS)
         self._works: deque[ExchangeWork] = deque(maxlen=track.kept_exchanges)  # the latest collectives and messages
         self._num_collectives = Counter[Channel]()
-        self._part: Part | None = None  # the result of the last `meet` or `post`, which `start` takes
+        self._part: ExchangePart | None = None  # the result of the last `meet` or `post`, which `start` takes
 
     def make_request(self, request: Request) -> object:
         """Make a request, and return its answer. A new mark, channel or stream is stored for later requests instead."""
@@ -74,7 +84,7 @@ class RankPlayer:
         if isinstance(result, Signal):
             self._marks.append(result)
             return None
-        if isinstance(result, Channel | Stream):
+        if isinstance(result, Channel | DeviceStream):
             self._objects.append(result)
             return None
         return result
@@ -92,13 +102,13 @@ class RankPlayer:
     def meet(self, channel: Channel, rank: int, described: tuple, *rest: Any) -> None:
         """Call the next collective of a group. `described` has its `RankCall`'s fields, and `rest` is passed on."""
         operation, shapes, input_bytes, gives, targets = described
-        inputs = [_make_tensor(Shape(torch.uint8, (size_bytes,))) for size_bytes in input_bytes]
+        inputs = [_make_tensor(TapedTensor(torch.uint8, (size_bytes,))) for size_bytes in input_bytes]
         call = values.RankCall(operation, list(map(_make_tensor, shapes)), inputs, gives=gives, targets=targets)
         self._part = channel.meet(self._num_collectives[channel], rank, call, values.nothing, *rest)
         self._num_collectives[channel] += 1
 
     def post(
-        self, channel: Channel, sends: bool, rank: int, peer: int | None, tag: int, shape: Shape, *rest: Any
+        self, channel: Channel, sends: bool, rank: int, peer: int | None, tag: int, shape: TapedTensor, *rest: Any
     ) -> None:
         """Post a send or a receive. `rest` are the last arguments of `Channel.post`, from the route on."""
         self._part = channel.post(sends, rank, peer, tag, _make_tensor(shape), *rest).part
@@ -136,13 +146,13 @@ class RankPlayer:
         return is_last, state.has_ended
 
     def _decode(self, value: Any) -> Any:
-        """Return the object of this simulation that a `Handle` stands for, and any other value as it is."""
-        if type(value) is not Handle:
+        """Return the object of this simulation that an `ObjectHandle` stands for, and any other value as it is."""
+        if type(value) is not ObjectHandle:
             return value
         return self._marks[value.position] if value.position < 0 else self._objects[value.position]
 
 
 @lru_cache(4096)
-def _make_tensor(shape: Shape) -> torch.Tensor:
+def _make_tensor(shape: TapedTensor) -> torch.Tensor:
     with values.unwatched(()):
         return torch.empty(shape.sizes, dtype=shape.dtype, device="meta")

@@ -16,13 +16,13 @@ import torch
 from torch import nn
 
 from hardware.simulated.communication.channel import Channel
-from hardware.simulated.communication.exchange import Part
+from hardware.simulated.communication.exchange import ExchangePart
 from hardware.simulated.communication.values import RankCall, nbytes, unwatched
-from hardware.simulated.devices.streams import Stream, StreamDevice
+from hardware.simulated.devices.streams import DeviceStream, StreamDevice
 from hardware.simulated.execution.follower import Follower
 from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.execution.simulation import Simulation
-from hardware.simulated.tapes.tape import Shape, Tape, get_sender, list_objects
+from hardware.simulated.tapes.tape import RunTape, TapedTensor, get_sender, list_objects
 from hardware.simulated.tapes.writer import DistinctRequests, Writer
 from harness.core.contract.clock import SETUP_S
 from harness.core.program.program import Program
@@ -65,11 +65,11 @@ class _Thread(threading.local):
     writer: Writer | None = None
 
 
-class Recorder(Follower):
+class TapeRecorder(Follower):
     """Follows one run, and fills `tape`."""
 
     def __init__(self) -> None:
-        self.tape = Tape()
+        self.tape = RunTape()
         self._distinct = DistinctRequests(self.tape)
         self._thread = _Thread()
 
@@ -172,7 +172,7 @@ class Recorder(Follower):
         self._watch(channel, CHANNEL)
         return channel
 
-    def _watch_exchange(self, on_exchange: Method, part: Part, block: Method) -> Method:
+    def _watch_exchange(self, on_exchange: Method, part: ExchangePart, block: Method) -> Method:
         block = on_exchange(part, block)
         writer = self._thread.writer
         if writer is None:
@@ -199,7 +199,7 @@ class Recorder(Follower):
     def _write_call(self, writer: Writer, method: Any, *arguments: Any, **options: Any) -> Any:
         result = writer.call(method.__name__, method, *arguments, **options)
         writer.write_call(method.__self__, method.__name__, arguments, options, result)
-        if isinstance(result, Stream):
+        if isinstance(result, DeviceStream):
             self._watch(result, STREAM)
         return result
 
@@ -240,7 +240,7 @@ class _Wait:
 
     get_writer: Callable[[], Writer | None]
     number: int
-    part: Part
+    part: ExchangePart
     block: Method
 
     def __call__(self, timeout_s: float) -> None:
@@ -254,8 +254,8 @@ class _Wait:
 
 def _write_collective(
     writer: Writer, meet: Any, number: int, rank: int, call: RankCall, combine: Any, *rest: Any
-) -> Part:
-    matched = tuple(Shape(tensor.dtype, tuple(tensor.shape)) for tensor in call.matched)
+) -> ExchangePart:
+    matched = tuple(TapedTensor(tensor.dtype, tuple(tensor.shape)) for tensor in call.matched)
     with unwatched(call.inputs):
         input_bytes = tuple(map(nbytes, call.inputs))
     described = call.operation, matched, input_bytes, call.gives, call.targets
@@ -266,12 +266,12 @@ def _write_collective(
 def _write_message(
     writer: Writer, post: Any, sends: bool, rank: int, peer: int | None, tag: int, tensor: torch.Tensor, *rest: Any
 ) -> Any:
-    shape = Shape(tensor.dtype, tuple(tensor.shape))
+    shape = TapedTensor(tensor.dtype, tuple(tensor.shape))
     writer.write_for_player("post", writer.encode(post.__self__), sends, rank, peer, tag, shape, *rest)
     return writer.call("post", post, sends, rank, peer, tag, tensor, *rest)
 
 
-def _write_start(writer: Writer, work: Any, part: Part, tensors: Any, source: Any, *rest: Any) -> Any:
+def _write_start(writer: Writer, work: Any, part: ExchangePart, tensors: Any, source: Any, *rest: Any) -> Any:
     writer.write_for_player("start", work.__name__, *rest)
     return writer.call("work", work, part, tensors, source, *rest)
 

@@ -7,15 +7,15 @@ from typing import Any, NamedTuple
 import torch
 import torch.distributed as dist
 
-from hardware.simulated.communication.exchange import Part
+from hardware.simulated.communication.exchange import ExchangePart
 from hardware.simulated.devices.streams import StreamDevice
 from harness.core.contract.interleaving import Interleaving
 from harness.core.worker import Worker
 
-KEPT_MARKS = 1024  # a request can name this many of its rank's latest marks, the signals that `Stream.mark` returns
+KEPT_MARKS = 1024  # a request can name this many of its rank's latest marks, the signals from `DeviceStream.mark`
 
 
-class Handle(NamedTuple):
+class ObjectHandle(NamedTuple):
     """Stands for an object of a simulation, since a play has its own objects.
 
     Args:
@@ -26,7 +26,7 @@ class Handle(NamedTuple):
     position: int
 
 
-class Shape(NamedTuple):
+class TapedTensor(NamedTuple):
     """Stands for a tensor."""
 
     dtype: torch.dtype
@@ -43,7 +43,7 @@ class Request(NamedTuple):
         answer: all that the rank has learnt from the call.
     """
 
-    target: Handle | None
+    target: ObjectHandle | None
     method: str
     arguments: tuple
     options: tuple[tuple[str, Any], ...]
@@ -68,7 +68,7 @@ class Track:
 
 
 @dataclass
-class Tape:
+class RunTape:
     """The recording of one simulated run.
 
     Args:
@@ -102,7 +102,7 @@ def list_objects(worker: Worker) -> list[Any]:
     return objects
 
 
-def get_sender(part: Part) -> int | None:
+def get_sender(part: ExchangePart) -> int | None:
     """Return the rank that has filled a receive from any rank; None for any other exchange."""
     if part.is_from_anyone and part.exchange is not None:
         return part.exchange.ranks[0]

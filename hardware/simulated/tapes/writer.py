@@ -6,9 +6,9 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from hardware.simulated.communication.channel import Channel
-from hardware.simulated.devices.streams import Stream
+from hardware.simulated.devices.streams import DeviceStream
 from hardware.simulated.engine.activity import Activity, Signal
-from hardware.simulated.tapes.tape import KEPT_MARKS, Handle, Request, Tape, Track
+from hardware.simulated.tapes.tape import KEPT_MARKS, ObjectHandle, Request, RunTape, Track
 
 MOST_BYTES = 2**27  # a larger tape is given up
 POINTER_BYTES = 8  # a request that equals an earlier one takes this much
@@ -18,7 +18,7 @@ OBJECT_BYTES = 400  # a new request takes about this much more memory than its p
 class DistinctRequests:
     """The different requests of all ranks, of which most runs have few."""
 
-    def __init__(self, tape: Tape) -> None:
+    def __init__(self, tape: RunTape) -> None:
         self._tape = tape
         self._requests: dict[Request, Request] = {}
         self._size_bytes = 0
@@ -47,7 +47,7 @@ class Writer:
         num_exchanges: the collectives and messages that the rank has begun.
     """
 
-    def __init__(self, tape: Tape, distinct: DistinctRequests, activity: Activity, objects: list[Any]) -> None:
+    def __init__(self, tape: RunTape, distinct: DistinctRequests, activity: Activity, objects: list[Any]) -> None:
         self._tape = tape
         self._distinct = distinct
         self.activity = activity
@@ -55,7 +55,7 @@ class Writer:
         self.inside = ""
         self.charges_s: list[float] = []
         self.num_exchanges = 0
-        self._handles = {id(target): Handle(position) for position, target in enumerate(objects)}
+        self._handles = {id(target): ObjectHandle(position) for position, target in enumerate(objects)}
         self._marks: dict[Signal, int] = {}  # the latest marks with their numbers, the oldest first
         self._num_marks = 0
 
@@ -78,8 +78,8 @@ class Writer:
         answer = None
         if isinstance(result, Signal):
             self._add_mark(result)
-        elif isinstance(result, Channel | Stream):
-            self._handles[id(result)] = Handle(len(self._handles))
+        elif isinstance(result, Channel | DeviceStream):
+            self._handles[id(result)] = ObjectHandle(len(self._handles))
         else:
             answer = result
         self.write_charges()
@@ -101,7 +101,7 @@ class Writer:
         if value is None or isinstance(value, int | float | str | tuple):
             return value
         if isinstance(value, Signal) and value in self._marks:
-            return Handle(self._marks[value] - self._num_marks)
+            return ObjectHandle(self._marks[value] - self._num_marks)
         if id(value) not in self._handles:
             self._tape.spoil(f"a rank uses a {type(value).__name__} that a tape cannot name")
         return self._handles.get(id(value))

@@ -19,7 +19,7 @@ from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError
 
 
-class Player(Follower):
+class ProfilePlayer(Follower):
     """Times the small model's run: each piece of work is charged the large model's time instead of its own.
 
     The small model's collectives still make the ranks of a replica wait for each other, so that the slowest one sets

@@ -7,7 +7,7 @@ from typing import NamedTuple, override
 
 from hardware.base import Execution
 from hardware.simulated.communication.sizing import Size
-from hardware.simulated.devices.account import Split
+from hardware.simulated.devices.account import TimeSplit
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.execution.follower import Follower
 from hardware.simulated.execution.place import SimulatedPlace
@@ -90,12 +90,12 @@ class _Rank:
         sent_bytes = self._sent_bytes[self.place.rank] // len(begins)
         return _make_cost(self._split_time_between(begin_s, end_s), step_s, step_s / (end_s - begin_s), sent_bytes)
 
-    def _split_time_between(self, begin_s: float, end_s: float) -> Split:
+    def _split_time_between(self, begin_s: float, end_s: float) -> TimeSplit:
         account = self.place.timelines.account
         return account.split(end_s).since(account.split(begin_s))
 
 
-def _make_cost(split: Split, total_s: float, factor: float, sent_bytes: int) -> Cost:
+def _make_cost(split: TimeSplit, total_s: float, factor: float, sent_bytes: int) -> Cost:
     alone_s = max(0.0, split.compute_s - split.hidden_s)
     return Cost(total_s, factor * alone_s, factor * split.hidden_s, factor * split.exposed_s, sent_bytes)
 
@@ -105,7 +105,7 @@ def _is_compressed(algorithm: object) -> bool:
     return not getattr(getattr(algorithm, "compression", None), "is_exact", True)
 
 
-class Recorder(Follower):
+class ProfileRecorder(Follower):
     """Records a `Profile` while the large model runs with fake tensors."""
 
     def __init__(self, program: Program) -> None:

@@ -10,9 +10,9 @@ from hardware.simulated.costs.compute import Compute
 from hardware.simulated.execution.description import Description
 from hardware.simulated.network.base import Network
 from hardware.simulated.network.measured import MISSING_TESTS
-from hardware.simulated.timed_as.playing import Player
+from hardware.simulated.timed_as.playing import ProfilePlayer
 from hardware.simulated.timed_as.profile import Profile
-from hardware.simulated.timed_as.recording import Recorder
+from hardware.simulated.timed_as.recording import ProfileRecorder
 from hardware.simulated.timed_as.scaled import Unwatched, scaled
 from harness.core.program.program import Program
 from harness.errors import UserError
@@ -42,7 +42,7 @@ def execute(hardware: Description, program: Program, progress: Callable[[int], N
     compute_from_rank = {rank: scale_device(compute) for rank, compute in hardware.compute_from_rank.items()}
     checkpoint_settings = replace(attempt.settings, bytes_per_s=attempt.settings.bytes_per_s / ratio)
     batch_size = algorithm.count_batch_samples(program.problem)
-    player = Player(profile, batch_size, kernels=_MATMULS * len(large) * algorithm.known_settings.accumulate)
+    player = ProfilePlayer(profile, batch_size, kernels=_MATMULS * len(large) * algorithm.known_settings.accumulate)
     if algorithm.synchronous:
         player.steps_before = attempt.start.updates if attempt.start else 0
     rescaled = replace(hardware, compute=scale_device(hardware.compute), compute_from_rank=compute_from_rank)
@@ -91,7 +91,7 @@ def _predict_profile(hardware: Description, program: Program) -> Profile:
     """Return the profile of a program. It is predicted once in a process, whatever the learning rate."""
     key = repr((hardware, replace(program.algorithm, learning_rate=1.0), program.problem))
     if key not in _profiles:
-        recorder = Recorder(program)
+        recorder = ProfileRecorder(program)
         profile = recorder.profile(hardware.followed(program, lambda samples: None, recorder))
         if isinstance(profile.failure, KeyboardInterrupt):
             return profile

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import torch
 
-from hardware.simulated.communication.values import Reduction, described
+from hardware.simulated.communication.values import ReductionKind, described
 
 Tensor = torch.Tensor
 EVERYWHERE = frozenset({"SUM", "PRODUCT", "MIN", "MAX"})  # reductions that every library has, for every dtype
@@ -32,7 +32,7 @@ def check_peer(peer: int | None, tag: int, num_ranks: int) -> None:
         raise RuntimeError(f"Tag must be nonnegative, got {tag}")
 
 
-def check_reduction(by: Reduction, tensors: Sequence[Tensor], library: str) -> None:
+def check_reduction(by: ReductionKind, tensors: Sequence[Tensor], library: str) -> None:
     """Require a reduction that exists for these tensors and in this library.
 
     Raises:
@@ -50,7 +50,7 @@ def check_reduction(by: Reduction, tensors: Sequence[Tensor], library: str) -> N
             raise RuntimeError(f"Cannot use ReduceOp.{by.name} with {library} and integers, got {described(tensor)}")
 
 
-def check_sparse(by: Reduction, tensors: Sequence[Tensor], library: str) -> None:
+def check_sparse(by: ReductionKind, tensors: Sequence[Tensor], library: str) -> None:
     """Require the only reduction of sparse tensors that exists: gloo's sum, one tensor at a time."""
     if library != "gloo":
         raise RuntimeError(f"all_reduce of sparse tensors must be made by gloo, got {library}: make them dense")

@@ -9,7 +9,7 @@ import torch
 import torch.distributed as dist
 
 from hardware import routes
-from hardware.simulated.communication.exchange import Part, Route
+from hardware.simulated.communication.exchange import ExchangePart, Route
 from hardware.simulated.communication.sizing import Sizing
 from hardware.simulated.costs.gpu_meter import end_kernel
 from hardware.simulated.devices.background_copies import BackgroundCopies
@@ -39,7 +39,7 @@ class Rules(Protocol):
     def check_message(self, operation: str, tensor: torch.Tensor, peer: int | None, tag: int) -> None: ...  # noqa: D102
 
 
-class Messages:
+class MessagePoster:
     """Posts the messages of one rank in one group.
 
     Attributes:
@@ -88,7 +88,7 @@ class Messages:
             return self._rank if sends or post.peer is None else post.peer
 
         if is_overlapped:
-            assert isinstance(post.part, Part)
+            assert isinstance(post.part, ExchangePart)
             return self._overlap_copy(sends, post.part, tensor, source)
         if route != "host":
             return device.work(post.part, [tensor], source, self.timeout_s)
@@ -136,7 +136,9 @@ class Messages:
         is_eager = self.rules is not None and self.rules.is_eager
         return "group" if self._batch is not None or is_eager else "pair"
 
-    def _overlap_copy(self, sends: bool, part: Part, tensor: torch.Tensor, source: Callable[[], int]) -> dist.Work:
+    def _overlap_copy(
+        self, sends: bool, part: ExchangePart, tensor: torch.Tensor, source: Callable[[], int]
+    ) -> dist.Work:
         """Begin a message through the host whose copy stops neither the host nor the device."""
         device = self._device
         assert isinstance(device, StreamDevice)

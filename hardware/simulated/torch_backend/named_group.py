@@ -7,13 +7,13 @@ from typing import NoReturn
 import torch
 import torch.distributed as dist
 
-from hardware.simulated.torch_backend.messages import Messages
+from hardware.simulated.torch_backend.messages import MessagePoster
 
 
 class NamedGroup(dist.ProcessGroup):
     """A simulated process group without its collectives, which `SimulatedGroup` adds."""
 
-    def __init__(self, rank: int, num_ranks: int, messages: Messages) -> None:
+    def __init__(self, rank: int, num_ranks: int, messages: MessagePoster) -> None:
         super().__init__(rank, num_ranks)
         self._messages = messages
         self._name = self._description = ""

@@ -23,13 +23,13 @@ import torch.distributed as dist
 from hardware import python_groups
 from hardware.routes import Pairs, Routes, hand_batches_to_groups
 from hardware.simulated.communication import values
-from hardware.simulated.communication.values import RankCall, Reduction
+from hardware.simulated.communication.values import RankCall, ReductionKind
 from hardware.simulated.costs.gpu_meter import end_kernel
 from hardware.simulated.devices.device import ConnectionLost, ExchangeTimedOut
 from hardware.simulated.devices.interfaces import AnyChannel, AnyDevice
 from hardware.simulated.devices.processor import AnyPart
 from hardware.simulated.torch_backend import arguments
-from hardware.simulated.torch_backend.messages import Messages, Rules
+from hardware.simulated.torch_backend.messages import MessagePoster, Rules
 from hardware.simulated.torch_backend.named_group import NamedGroup
 from hardware.simulated.torch_backend.torch_world import current_world
 from hardware.simulated.torch_backend.untimed import get_untimed_collectives
@@ -58,7 +58,7 @@ class SimulatedGroup(NamedGroup):
         timeout_s: float,
         direct_pairs: Pairs | None = None,
     ) -> None:
-        super().__init__(rank, len(channel.ranks), Messages(channel, device, rank, timeout_s))
+        super().__init__(rank, len(channel.ranks), MessagePoster(channel, device, rank, timeout_s))
         self._channel = channel
         self._device = device
         self._my_rank = rank
@@ -97,7 +97,7 @@ class SimulatedGroup(NamedGroup):
         call = RankCall(f"all_reduce({by.name})", matched=tensors, inputs=tensors, outputs=tensors, factor=factor)
         return self._meet(call, partial(values.all_reduce, by=by), "all_reduce", _count_bytes(tensors))
 
-    def _all_reduce_sparse(self, tensors: list[Tensor], by: Reduction) -> dist.Work:
+    def _all_reduce_sparse(self, tensors: list[Tensor], by: ReductionKind) -> dist.Work:
         """Sum sparse tensors as gloo does: every rank gathers all indices and values, and sums them."""
         arguments.check_sparse(by, tensors, self._library)
         coalesced = [tensors[0].coalesce().detach()]
@@ -375,7 +375,7 @@ class SimulatedGroup(NamedGroup):
         arguments.check_root(operation, opts.rootRank, self._num_ranks)
         return opts.rootRank
 
-    def _read_reduction(self, op: Any, tensors: list[Tensor]) -> tuple[Reduction, float | Tensor | None]:
+    def _read_reduction(self, op: Any, tensors: list[Tensor]) -> tuple[ReductionKind, float | Tensor | None]:
         """Return the reduction, and the factor by which this rank's inputs are multiplied before it."""
         by = values.reduction(op)
         if by.name in arguments.EVERYWHERE:

@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 import torch
 
 from hardware.simulated.costs import optimizers
-from hardware.simulated.devices.streams import Event, StreamCalls
+from hardware.simulated.devices.streams import StreamCalls, StreamEvent
 from hardware.simulated.torch_tools.replaced import replaced
 from harness.environment.patching import patch
 from harness.errors import UserError
@@ -21,14 +21,15 @@ from harness.errors import UserError
 # The replacements for names in `torch.cpu`. Each gets the simulated device first, and then the caller's arguments.
 _CPU: dict[str, Callable[..., Any]] = {
     "Stream": lambda device, /, *_, **__: device.new_stream(),
-    "Event": lambda device, /, *_, **__: Event(device),
+    "Event": lambda device, /, *_, **__: StreamEvent(device),
     "StreamContext": lambda device, /, stream: device.stream(stream),
     "current_stream": lambda device, /, *_, **__: device.current_stream(),
     "stream": lambda device, /, stream: device.stream(stream),
     "synchronize": lambda device, /, *_, **__: device.synchronize(),
 }
 _ACCELERATOR = {name: _CPU[name] for name in ("current_stream", "synchronize")}
-_CLASSES = {"Stream": StreamCalls, "Event": Event}  # so that `isinstance(x, torch.cpu.Stream)` accepts simulated ones
+# With these, `isinstance(x, torch.cpu.Stream)` accepts simulated streams.
+_CLASSES = {"Stream": StreamCalls, "Event": StreamEvent}
 _READS = ("tolist", "numpy")  # these read a tensor's values, and so must wait for the device, but call no operator
 
 
@@ -61,7 +62,7 @@ def simulated(device_of_thread: Callable[[], Any]) -> Iterator[None]:
     with (
         replaced(torch.cpu, bind_to_device(_CPU), applies=has_streams, classes=_CLASSES),
         replaced(torch.accelerator, bind_to_device(_ACCELERATOR), applies=has_streams),
-        replaced(torch, top_level, applies=has_streams, classes={"Event": Event}),
+        replaced(torch, top_level, applies=has_streams, classes={"Event": StreamEvent}),
         optimizers.for_each(lambda: device_of_thread() is not None, has_streams),
         ExitStack() as patches,
     ):

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 from hardware.launcher.common import launchers
-from hardware.launcher.common.options import Options
+from hardware.launcher.common.options import LaunchOptions
 from harness.commands.launch import torchrun_flags
 from harness.errors import UserError, require
 from harness.terminal.commands import typed
@@ -36,7 +36,7 @@ class RankCounts(NamedTuple):
     ranks_per_node: int | Literal["auto"] | None = None
 
 
-def launches(arguments: Sequence[str]) -> list[Options]:
+def launches(arguments: Sequence[str]) -> list[LaunchOptions]:
     """Return the options of each run that a command line asks for; those with fewer ranks come first.
 
     An argument with an `=` before the script overrides a setting of the hardware or of tracking.
@@ -58,7 +58,7 @@ def launches(arguments: Sequence[str]) -> list[Options]:
     agent = torchrun_flags.agent_of(parsed)
     seeds = _parse_numbers("--seed", parsed.seed, least=0)
     runs = [
-        Options(
+        LaunchOptions(
             hardware=hardware,
             config_dir=parsed.config_dir,
             overrides=overrides,

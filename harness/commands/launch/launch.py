@@ -10,8 +10,8 @@ from math import inf
 from pathlib import Path
 from typing import Any
 
-from hardware.launcher.common.attempt import Attempt
-from hardware.launcher.common.options import Options
+from hardware.launcher.common.attempt import ScriptAttempt
+from hardware.launcher.common.options import LaunchOptions
 from hardware.launcher.common.output import OutputClosed
 from hardware.launcher.real import run as real
 from hardware.launcher.simulated import restarts
@@ -36,7 +36,7 @@ from harness.terminal.commands import typed
 from harness.terminal.console import Terminal
 
 
-def launch_all(asked: Sequence[Options]) -> None:
+def launch_all(asked: Sequence[LaunchOptions]) -> None:
     """Check all runs, and execute them one by one. Several runs are a sweep, which is compared at its end.
 
     Raises:
@@ -151,7 +151,7 @@ def _resize_run(setup: ScriptSetup, num_ranks: int, record: Record | None) -> Ru
     return info
 
 
-def _execute(setup: ScriptSetup) -> list[Attempt]:
+def _execute(setup: ScriptSetup) -> list[ScriptAttempt]:
     """Run the script, and return its attempts: the first execution and any restarts. A failure is returned in them."""
     hardware = setup.hardware
     info = setup.info
@@ -161,17 +161,17 @@ def _execute(setup: ScriptSetup) -> list[Attempt]:
         identity = {"run_id": info.id, "name": info.name, "hardware": setup.options.hardware, "clock": info.clock_kind}
         return restarts.execute(hardware, setup.options, identity)
     except (TwinclockError, KeyboardInterrupt) as failure:
-        return [Attempt(failure=failure)]
+        return [ScriptAttempt(failure=failure)]
 
 
-def _make_outcome(last: Attempt, rows: list[Row], summary: Summary, options: Options) -> Outcome:
+def _make_outcome(last: ScriptAttempt, rows: list[Row], summary: Summary, options: LaunchOptions) -> Outcome:
     """Return what is recorded of a run. A closed output, as behind `| head`, counts as an interrupt."""
     failure = KeyboardInterrupt(str(last.failure)) if isinstance(last.failure, OutputClosed) else last.failure
     timeline = None if options.timeline == "" else last.timeline
     return Outcome(rows, summary, last.facts, [], failure, timeline, notices=last.notes)
 
 
-def _write_timeline(last: Attempt, path: str | None) -> tuple[str, UserError | None]:
+def _write_timeline(last: ScriptAttempt, path: str | None) -> tuple[str, UserError | None]:
     """Write the file of --timeline; return a line about it, and the error if it cannot be written."""
     write: Callable[[Path], Any] | None = last.timeline
     if not path or write is None:

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 from statistics import fmean, median
 
-from hardware.launcher.common.attempt import Attempt, Logged, measured
-from hardware.launcher.common.options import Options
+from hardware.launcher.common.attempt import Logged, ScriptAttempt, measured
+from hardware.launcher.common.options import LaunchOptions
 from hardware.launcher.common.steps import MARK
 from harness.commands.launch.step_time import STEP, step_time
 from harness.records.metrics import Row, Summary, baseline_entries, finite, worker_metrics
@@ -22,7 +22,7 @@ LOSSES = {  # our key -> the keys under which scripts log it; the first that a s
 STRONG = 0.7  # a rank that computes for less than this fraction of the baseline's step suggests strong scaling
 
 
-def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
+def history(attempts: Sequence[ScriptAttempt], has_values: bool) -> list[Row]:
     """Return a row for the start and for each step, with what the script has logged before its next step.
 
     A key that is logged twice between two steps begins a further row. Values that are not finite are left out.
@@ -54,7 +54,7 @@ def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
     return rows
 
 
-def _find_loss_keys(attempts: Sequence[Attempt]) -> dict[str, str]:
+def _find_loss_keys(attempts: Sequence[ScriptAttempt]) -> dict[str, str]:
     """Return for each of our keys of a loss the key under which the script logs it, if it does."""
     logged_keys: set[str] = set()
     for attempt in attempts:
@@ -67,7 +67,7 @@ def _find_loss_keys(attempts: Sequence[Attempt]) -> dict[str, str]:
     return losses
 
 
-def _add_earlier_spawns(attempts: Sequence[Attempt]) -> list[Attempt]:
+def _add_earlier_spawns(attempts: Sequence[ScriptAttempt]) -> list[ScriptAttempt]:
     """Return the attempts, each after the spawns that came before it. An attempt itself is only its last spawn."""
     return [member for attempt in attempts for member in (*attempt.earlier, attempt)]
 
@@ -77,7 +77,7 @@ def _rename_values(values: Mapping[str, float], losses: Mapping[str, str]) -> It
     yield from ((our_key, values[script_key]) for our_key, script_key in losses.items() if script_key in values)
 
 
-def summary(attempts: Sequence[Attempt], rows: Sequence[Row], options: Options, num_ranks: int) -> Summary:
+def summary(attempts: Sequence[ScriptAttempt], rows: Sequence[Row], options: LaunchOptions, num_ranks: int) -> Summary:
     """Return the whole run in one row. Fractions of time, bytes of a step and memory are those of the last attempt."""
     last = attempts[-1]
     begin_s, end_s = measured(last.steps_s, last.end_s)  # the time that `last.workers` covers
@@ -114,17 +114,17 @@ def summary(attempts: Sequence[Attempt], rows: Sequence[Row], options: Options, 
     return metrics
 
 
-def _list_step_times(attempt: Attempt) -> list[float]:
+def _list_step_times(attempt: ScriptAttempt) -> list[float]:
     return [end_s - begin_s for begin_s, end_s in pairwise(attempt.steps_s)]
 
 
-def _describe_spawn(attempt: Attempt) -> Summary:
+def _describe_spawn(attempt: ScriptAttempt) -> Summary:
     spawn = {"ranks": attempt.num_spawned, "start_s": attempt.start_s, "run_s": attempt.end_s}
     steps_s = _list_step_times(attempt)
     return spawn | {"steps": len(attempt.steps_s)} | ({"step_s": median(steps_s)} if steps_s else {})
 
 
-def _find_warning(attempts: Sequence[Attempt], options: Options) -> str:
+def _find_warning(attempts: Sequence[ScriptAttempt], options: LaunchOptions) -> str:
     last = attempts[-1]
     for logged in () if options.fake else last.logged:
         for key in LOSSES["train/loss"]:

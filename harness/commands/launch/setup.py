@@ -12,7 +12,7 @@ from typing import Any, cast
 from omegaconf import DictConfig, OmegaConf
 
 from hardware.base import Hardware
-from hardware.launcher.common.options import Options
+from hardware.launcher.common.options import LaunchOptions
 from hardware.launcher.real import run as real
 from hardware.launcher.simulated import run as simulated
 from hardware.launcher.simulated.spawns.layout import MAX_RANKS
@@ -51,7 +51,7 @@ class ScriptSetup:
         notices: one line for each difference from what was asked for.
     """
 
-    options: Options
+    options: LaunchOptions
     hardware: Hardware
     tracking: Tracking
     info: RunInfo
@@ -59,7 +59,7 @@ class ScriptSetup:
     notices: list[str]
 
 
-def set_up(options: Options, sweep: str | None = None) -> ScriptSetup:
+def set_up(options: LaunchOptions, sweep: str | None = None) -> ScriptSetup:
     """Build and check what a run needs. `sweep` names the sweep that the run belongs to, if any.
 
     Raises:
@@ -110,7 +110,7 @@ def _calibrate_for(hardware: DictConfig) -> None:
             progress.say(f"warning: {warning}")
 
 
-def _apply_layout(hardware: DictConfig, options: Options) -> Options:
+def _apply_layout(hardware: DictConfig, options: LaunchOptions) -> LaunchOptions:
     """Put the ranks' layout into the hardware's settings; return the options with --nproc-per-node auto resolved."""
     if "pinning" in hardware and not any(override.startswith("hardware.pinning=") for override in options.overrides):
         hardware.pinning = False  # torchrun does not pin ranks to cores either
@@ -130,7 +130,7 @@ def _apply_layout(hardware: DictConfig, options: Options) -> Options:
     return options
 
 
-def _check_options(options: Options, num_ranks: int) -> None:
+def _check_options(options: LaunchOptions, num_ranks: int) -> None:
     rule = f"must be at most {MAX_RANKS}, since each rank of a script is a process of this machine"
     require(num_ranks <= MAX_RANKS, "the number of ranks", rule, num_ranks)
     if max(options.shown(num_ranks)) >= num_ranks:
@@ -140,7 +140,7 @@ def _check_options(options: Options, num_ranks: int) -> None:
         raise UserError(f"--timeline {options.timeline} cannot be written: name a file in a folder that is writable")
 
 
-def _describe_run(options: Options, hardware: Hardware, config: DictConfig, sweep: str | None) -> RunInfo:
+def _describe_run(options: LaunchOptions, hardware: Hardware, config: DictConfig, sweep: str | None) -> RunInfo:
     """Return the identity of a run. The script stands where other runs name their algorithm."""
     source = options.source()
     num_ranks = hardware.workers_offered

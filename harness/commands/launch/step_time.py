@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from itertools import chain, pairwise
 from statistics import fmean, median
 
-from hardware.launcher.common.attempt import Attempt
+from hardware.launcher.common.attempt import ScriptAttempt
 from hardware.periods import are_connected, find_period, groups_in
 from harness.records.metrics import Summary
 
@@ -16,7 +16,7 @@ STARTUP = 2  # the first steps, which send more than later ones: DDP rebuilds it
 NEGLIGIBLE = 0.02  # the fraction of the time by which steps with unusual communication may be slower than the others
 
 
-def step_time(steps_s: Sequence[float], last: Attempt, is_cut: bool) -> Summary:
+def step_time(steps_s: Sequence[float], last: ScriptAttempt, is_cut: bool) -> Summary:
     """Return the time of a step, or a warning that the steps cannot show it.
 
     Args:
@@ -56,7 +56,7 @@ def step_time(steps_s: Sequence[float], last: Attempt, is_cut: bool) -> Summary:
     return {STEP: fmean(times_s), MEAN_OF: len(times_s)}
 
 
-def _warn_of_unknown_time(last: Attempt, observation: str) -> Summary:
+def _warn_of_unknown_time(last: ScriptAttempt, observation: str) -> Summary:
     fix = f"raise --steps to twice the period of the script's exchanges, plus {STARTUP}"
     reason = f"in the {len(last.steps_s)} steps that were run {observation}"
     return {"run/warning": f"no step time is given: {reason}: {fix}"}

@@ -13,7 +13,7 @@ from torch import nn
 
 from algorithms.parts.pipeline.balance import count_parameters
 from hardware.simulated.devices.device_memory import DeviceMemory
-from hardware.simulated.prediction.replay.blocks import Block
+from hardware.simulated.prediction.replay.blocks import BlockForward
 from hardware.simulated.torch_backend.torch_world import current_world
 
 
@@ -79,7 +79,8 @@ class Watcher:
 
     def _after_forward(self, module: nn.Module, _: Any, output: Any) -> None:
         output = output[0] if isinstance(output, tuple) and output else output
-        is_block = isinstance(vars(module).get("forward"), Block)  # the simulator replaces the `forward` of each block
+        # The simulator replaces the `forward` of each block.
+        is_block = isinstance(vars(module).get("forward"), BlockForward)
         if not (is_block and isinstance(output, torch.Tensor)):
             return
         if self._goes_backward:  # a new pass begins

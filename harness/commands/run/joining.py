@@ -11,7 +11,7 @@ from algorithms.parts.context.chunks import Chunks
 from algorithms.parts.context.dry_run import AttentionSizes
 from algorithms.parts.context.plan import ContextPlan
 from algorithms.parts.fsdp.inputs import InputPlan
-from algorithms.parts.split_models.trace import Trace
+from algorithms.parts.split_models.trace import ForwardTrace
 from hardware.real.world.job import COMPONENTS, WorldJob
 from harness.core.program.program import Program
 from harness.core.serialization.codec import Decoder
@@ -40,7 +40,7 @@ DRY_RUN_RESULTS = Decoder(  # the classes that a rank accepts in the results of 
     DryRunMode,
     Traits,
     LossTerms,
-    Trace,
+    ForwardTrace,
     Outline,
     Slot,
     ContextPlan,

@@ -14,9 +14,9 @@ from typing import Any, cast
 
 from hardware.base import Execution
 from hardware.simulated.machine import Simulated
-from hardware.simulated.tapes.playing import Player
-from hardware.simulated.tapes.recording import Recorder
-from hardware.simulated.tapes.tape import Tape
+from hardware.simulated.tapes.playing import TapePlayer
+from hardware.simulated.tapes.recording import TapeRecorder
+from hardware.simulated.tapes.tape import RunTape
 from harness.commands.sweeps.shared_training import identify_training
 from harness.core.measuring.measures import SHARED_STATE
 from harness.core.program.program import Program
@@ -52,7 +52,7 @@ class RecordedTraining:
 
     job: int
     run_id: str
-    tape: Tape
+    tape: RunTape
     evaluations: dict[Hashable, Any] = field(default_factory=dict)
     final_model: Point = field(default_factory=list)
 
@@ -100,7 +100,7 @@ def record_training(
     number: int, setup: Setup, info: RunInfo, progress: Progress, curves: Curves
 ) -> tuple[Outcome, RecordedTraining]:
     """Train and evaluate the job with this number as usual, and record both."""
-    recorder = Recorder()
+    recorder = TapeRecorder()
     recorded = RecordedTraining(number, info.id, recorder.tape)
 
     def keep_result(name: Hashable, evaluate: Callable[[], Any]) -> Any:
@@ -138,7 +138,7 @@ def play_training(
 
     def execute(program: Program, live: Live) -> Execution:
         _intercept_evaluations(live, get_result)
-        return cast(Simulated, setup.machine).followed(program, live, Player(recorded.tape))
+        return cast(Simulated, setup.machine).followed(program, live, TapePlayer(recorded.tape))
 
     label = f"{info.name}, timing the training of job {recorded.job}"
     executed = execute_run(setup, label, progress, Curves(), execute=execute)

@@ -9,7 +9,7 @@ from torch.distributed import _functional_collectives as functional
 from torch.nn.parallel import DistributedDataParallel
 
 from hardware.launcher.real.collectives import Collectives
-from hardware.real.timing.meter import ASIDE, BLOCKED, RELEASED, STALLS, STARTED, Meter
+from hardware.real.timing.meter import ASIDE, BLOCKED, RELEASED, STALLS, STARTED, CommunicationMeter
 
 
 def read_tables():
@@ -54,7 +54,7 @@ def check_a_wait_without_a_handle_is_a_stall(kind):
 
 os.environ["GLOO_SOCKET_IFNAME"] = "lo"
 dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)
-meter = Meter()
+meter = CommunicationMeter()
 collectives = Collectives(meter, 0, lambda tensors: None)
 check_ddp_stalls_once_after_its_last_bucket_has_started()
 check_a_stall_spans_the_final_callbacks_of_a_backward_pass()

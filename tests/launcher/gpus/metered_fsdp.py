@@ -13,7 +13,7 @@ from torch.distributed.fsdp import fully_shard
 from hardware.real.backend.metered_work import record_stalls
 from hardware.real.timing import stopwatch
 from hardware.real.timing.breakdown import Ledger, break_down
-from hardware.real.timing.meter import Log, Meter
+from hardware.real.timing.meter import CommunicationMeter, Log
 
 
 def read_virtual_time():
@@ -36,7 +36,7 @@ model = torch.nn.Sequential(*(torch.nn.Linear(64, 64, device=device) for _ in ra
 for module in (*model, model):
     fully_shard(module)
 stopwatch.time = SimpleNamespace(perf_counter=read_virtual_time)
-meter = Meter(stopwatch.stopwatch_of(device, "nccl"))
+meter = CommunicationMeter(stopwatch.stopwatch_of(device, "nccl"))
 meter.stream = torch.cuda.current_stream()
 record_stalls(meter)
 for name in ("all_gather_single", "reduce_scatter_single"):

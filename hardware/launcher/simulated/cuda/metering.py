@@ -45,7 +45,7 @@ class Use(Protocol):
     value: bool
 
 
-class Costs(DispatchMode):
+class ChargingMode(DispatchMode):
     """Charges every operator to the GPU, to its host, or to the link between them.
 
     Until a rank uses a GPU, tensors of the CPU are timed as if they were on the accelerator, for CPU-only scripts.

@@ -13,7 +13,7 @@ from typing import Any
 
 import torch
 
-from hardware.launcher.common.steps import Stopped
+from hardware.launcher.common.steps import StepLimitReached
 from hardware.launcher.simulated.fake import values
 from harness.environment.after_import import after_import
 from harness.environment.patching import patch
@@ -134,8 +134,8 @@ def _guard_save(save: Callable[..., Any], always: bool = False) -> Callable[...,
         is_in_memory = any(isinstance(argument, io.BytesIO) for argument in passed)  # as when pickle saves a tensor
         if is_in_memory or not (always or _holds_made_up(passed)):
             return save(*arguments, **options)
-        if isinstance(sys.exception(), Stopped):  # --steps has ended the script, which saves on its way out
-            raise Stopped
+        if isinstance(sys.exception(), StepLimitReached):  # --steps has ended the script, which saves on its way out
+            raise StepLimitReached
         raise UserError(
             "--fake has no values to save, and a checkpoint of made-up ones could replace a real one: turn the "
             "script's checkpoints off, or stop it earlier with --steps"

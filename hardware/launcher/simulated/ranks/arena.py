@@ -104,7 +104,7 @@ class Arena:
                 tensor.data.copy_(view)
 
 
-class Parcel:
+class ArenaParcel:
     """The tensors of one operation of a rank, in its arena.
 
     Args:

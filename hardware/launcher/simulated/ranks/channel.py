@@ -7,7 +7,7 @@ from typing import NoReturn
 
 import torch
 
-from hardware.launcher.simulated.ranks.arena import Arena, Parcel
+from hardware.launcher.simulated.ranks.arena import Arena, ArenaParcel
 from hardware.launcher.simulated.ranks.engine import RankEngine, RankPart
 from hardware.simulated.communication.exchange import Route
 from hardware.simulated.communication.fabric import GroupKey
@@ -65,7 +65,7 @@ class RankChannel:
     ) -> RankPart:
         """Call a collective. `Proxy._on_meet` unpacks the request, in which a position stands for each tensor."""
         factor_tensors = [call.factor] if isinstance(call.factor, torch.Tensor) else []
-        parcel = Parcel(self._arena, given=[*call.inputs, *factor_tensors], got=call.outputs, shown=call.matched)
+        parcel = ArenaParcel(self._arena, given=[*call.inputs, *factor_tensors], got=call.outputs, shown=call.matched)
         part = self._begin_part(parcel, is_message=False)
         matched = parcel.places(call.matched)
         inputs = matched if call.inputs is call.matched else parcel.places(call.inputs)  # saves a look-up
@@ -82,7 +82,7 @@ class RankChannel:
     ) -> RankPost:
         """Post one side of a message."""
         # A receiver's tensor is copied into the arena too, since a shorter message must leave the rest of it unchanged.
-        parcel = Parcel(self._arena, given=[tensor], got=[] if sends else [tensor], shown=[])
+        parcel = ArenaParcel(self._arena, given=[tensor], got=[] if sends else [tensor], shown=[])
         peer = None if peer is None else int(peer)  # `marshal`, which packs requests, takes no enums or NumPy numbers
         tag = int(tag)
         part = self._begin_part(parcel, is_message=True, peer=peer)
@@ -90,7 +90,7 @@ class RankChannel:
         self._engine.tell("post", part_number, self._number, parcel.specs[0], sends, rank, peer, tag, route, joins)
         return RankPost(part)
 
-    def _begin_part(self, parcel: Parcel, is_message: bool, peer: int | None = None) -> RankPart:
+    def _begin_part(self, parcel: ArenaParcel, is_message: bool, peer: int | None = None) -> RankPart:
         part = RankPart(self._engine.signal(), parcel, is_message, peer)
         self._engine.begin(part)
         self._engine.tell_place()

@@ -8,7 +8,7 @@ import time
 from array import array
 from typing import Any, NoReturn
 
-from hardware.launcher.simulated.ranks.arena import Parcel
+from hardware.launcher.simulated.ranks.arena import ArenaParcel
 from hardware.launcher.simulated.ranks.wire import Ended, Wire
 from hardware.simulated.engine.activity import Activity, Signal
 from hardware.simulated.engine.code_place import CodePlace, code_place
@@ -45,7 +45,7 @@ class RankPart:
         peer: the group's rank on the other side of a message, once that is known.
     """
 
-    def __init__(self, ended: KnownSignal, parcel: Parcel, is_message: bool, peer: int | None) -> None:
+    def __init__(self, ended: KnownSignal, parcel: ArenaParcel, is_message: bool, peer: int | None) -> None:
         self.ended = ended
         self.parcel = parcel
         self.is_message = is_message

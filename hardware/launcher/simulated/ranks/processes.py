@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Any
 
 from hardware.launcher.common.guard import adopt, fork, guarded, kill
-from hardware.launcher.common.output import Output
+from hardware.launcher.common.output import CapturedOutput
 from hardware.launcher.common.script import Exited, failure_of
 from hardware.launcher.simulated.ranks import huge_pages
 from hardware.launcher.simulated.ranks.arena import leave_note, read_note, shared_memory
@@ -49,7 +49,7 @@ class RankProcess:
     """
 
     def __init__(
-        self, rank: int, pid: int, wire: Wire, memory: mmap.mmap, stacks: int, outputs: Sequence[Output]
+        self, rank: int, pid: int, wire: Wire, memory: mmap.mmap, stacks: int, outputs: Sequence[CapturedOutput]
     ) -> None:
         self.rank = rank
         self.pid = pid
@@ -201,7 +201,7 @@ def _fork(rank: int, is_shown: bool, life: Life, earlier_ranks: Sequence[RankPro
     stacks = memory_file(f"rank{rank}")
     has_output = is_shown or rank == 0  # rank 0 may become a parent, which passes on the output of its ranks
     streams = (sys.stdout, sys.stderr) if has_output else ()
-    outputs = [Output(rank, stream, is_shown) for stream in streams]
+    outputs = [CapturedOutput(rank, stream, is_shown) for stream in streams]
     if pid := fork():
         rank_end.close()
         memory.madvise(mmap.MADV_DONTFORK)  # the other ranks do not need it

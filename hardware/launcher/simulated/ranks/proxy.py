@@ -19,11 +19,11 @@ from hardware.launcher.simulated.ranks.processes import RankProcess
 from hardware.launcher.simulated.ranks.wire import Ended
 from hardware.simulated.communication import values
 from hardware.simulated.communication.channel import Channel
-from hardware.simulated.communication.exchange import Part
+from hardware.simulated.communication.exchange import ExchangePart
 from hardware.simulated.communication.values import RankCall
 from hardware.simulated.devices.packing import Packer
 from hardware.simulated.devices.shared_core import SharedCore
-from hardware.simulated.devices.streams import Stream, StreamDevice
+from hardware.simulated.devices.streams import DeviceStream, StreamDevice
 from hardware.simulated.engine.activity import Activity, Signal, TimedOut
 from hardware.simulated.engine.code_place import CodePlace
 from hardware.simulated.execution.place import SimulatedPlace
@@ -32,7 +32,8 @@ from hardware.simulated.machine import Simulation
 STEPS_AHEAD = 128  # the most steps that a host is ahead of its GPU; CUDA's queue of launches is limited too
 
 _REDUCTIONS = {by.name: by for by in values.REDUCTIONS.values()}
-_Moved = tuple[int, int | None, dict[int, bytes] | None, bool]  # a number, a peer, and the arguments of `Parcel.unpack`
+# A number, a peer, and the arguments of `ArenaParcel.unpack`.
+_Moved = tuple[int, int | None, dict[int, bytes] | None, bool]
 
 
 class Proxy:
@@ -68,10 +69,10 @@ class Proxy:
         self.logged: list[Logged] = []
         self.told: dict[str, Any] = {}
         self._channels: dict[int, Channel] = {}  # the keys of these five dicts are numbers that the rank has chosen
-        self._parts: dict[int, Part] = {}  # parts in exchanges, until the device has them
-        self._works: dict[int, tuple[dist.Work, Part]] = {}  # the parts that the device has, with their handles
+        self._parts: dict[int, ExchangePart] = {}  # parts in exchanges, until the device has them
+        self._works: dict[int, tuple[dist.Work, ExchangePart]] = {}  # the parts that the device has, with their handles
         self._signals: dict[int, Signal] = {0: Signal()}  # 0 never happens; it stands for signals without a number
-        self._streams: dict[int, Stream] = {}  # empty unless the device is an accelerator
+        self._streams: dict[int, DeviceStream] = {}  # empty unless the device is an accelerator
         self._moved: list[_Moved] = []  # exchanges whose values moved since the last answer
         self._ended: list[tuple[int, float]] = []  # the parts that ended since the last answer, and when
         self._activity: Activity
@@ -234,7 +235,7 @@ class Proxy:
         self._track_part(number, post.part, lambda: post.peer, {})
 
     def _track_part(
-        self, number: int, part: Part, source: Callable[[], int | None], sparse: dict[int, torch.Tensor]
+        self, number: int, part: ExchangePart, source: Callable[[], int | None], sparse: dict[int, torch.Tensor]
     ) -> None:
         """Keep a part under its number, and let later answers tell the rank when its values move and when it ends."""
 
@@ -320,7 +321,7 @@ class Proxy:
 
 
 def _find_measured_span_s(proxies: Sequence[Proxy]) -> tuple[float, float]:
-    """Return a span inside the one that `Attempt.workers` will cover. It is empty until all ranks have taken a step."""
+    """Return a span within that of `ScriptAttempt.workers`. It is empty until all ranks have taken a step."""
     spans_s = [proxy.find_steps_span_s() or (inf, 0.0) for proxy in proxies]
     return max(first_s for first_s, _ in spans_s), max(latest_s for _, latest_s in spans_s)
 

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from hardware.launcher.common.options import Options
+from hardware.launcher.common.options import LaunchOptions
 from hardware.launcher.simulated.ranks.environment import environments
 from hardware.launcher.simulated.spawns.child import Child
 from hardware.launcher.simulated.spawns.server import SpawnRequest
@@ -26,7 +26,11 @@ class SpawnLayout(NamedTuple):
 
 
 def laid_out(
-    hardware: Simulated, options: Options, requests: Sequence[SpawnRequest], num_gpus: int, restarts: Sequence[int]
+    hardware: Simulated,
+    options: LaunchOptions,
+    requests: Sequence[SpawnRequest],
+    num_gpus: int,
+    restarts: Sequence[int],
 ) -> SpawnLayout:
     """Return the layout of a spawn. The ranks of one parent are one node.
 

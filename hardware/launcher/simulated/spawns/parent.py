@@ -16,14 +16,14 @@ from multiprocessing.process import BaseProcess
 from typing import Any, NoReturn
 
 from hardware.launcher.common import spawning
-from hardware.launcher.common.options import Options
+from hardware.launcher.common.options import LaunchOptions
 from hardware.launcher.common.role import Role, Stage
-from hardware.launcher.common.steps import Stopped
+from hardware.launcher.common.steps import StepLimitReached
 from hardware.launcher.simulated.ranks.engine import RankEngine
 from hardware.launcher.simulated.ranks.store import RankStore
 from hardware.launcher.simulated.spawns.child import Child, send_any_tensor
-from hardware.launcher.simulated.spawns.server import STOP, Ending, SpawnRequest, SpawnServer
-from hardware.launcher.simulated.spawns.spawn import Context, Handle, Spawn
+from hardware.launcher.simulated.spawns.server import STOP, SpawnEnding, SpawnRequest, SpawnServer
+from hardware.launcher.simulated.spawns.spawn import Context, RankPopen, Spawn
 from hardware.launcher.simulated.timing.notes import note
 from harness.environment.patching import patch
 from harness.environment.system import SIGRTMAX
@@ -67,7 +67,7 @@ class Parent:
         self,
         engine: RankEngine,
         server: SpawnServer,
-        options: Options,
+        options: LaunchOptions,
         environments: Sequence[Mapping[str, str]],
         is_alone: bool,
         began_s: float,
@@ -113,7 +113,7 @@ class Parent:
     def finish(self) -> None:
         """Wait for the ranks that are still running, as Python does at its end."""
         for process in multiprocessing.active_children():
-            if isinstance(process._popen, Handle) and not process.daemon:
+            if isinstance(process._popen, RankPopen) and not process.daemon:
                 process.join()
         self.role.finish()
         if self.role.has_begun_as_rank and len(self._nodes) > len(self._parents):
@@ -166,13 +166,13 @@ class Parent:
     def _add_process(self, spawn: Spawn, process: BaseProcess) -> None:
         """Call `process.start()` with a `Popen` that only packs the process as a child of the spawn."""
 
-        def popen(process: BaseProcess) -> Handle:
+        def popen(process: BaseProcess) -> RankPopen:
             del process._Popen
             method = process._start_method or multiprocessing.get_start_method()
             pack = Child.forked if method == "fork" and len(self._parents) <= 1 else Child.pickled
             child = pack(process, spawning.changes_since(self._environment))
             spawn.children.append(child if spawn.may_group else replace(child, lent=spawning.read_place()))
-            return Handle(spawn, len(spawn.children) - 1, lambda: self._is_starting)
+            return RankPopen(spawn, len(spawn.children) - 1, lambda: self._is_starting)
 
         self._is_starting = True
         process._Popen = popen
@@ -246,11 +246,11 @@ class Parent:
         sizes = store.multi_get(list(map(str, range(num_nodes))))
         return sum(map(int, sizes[:node]))
 
-    def _charge_spawn(self, spawn: Spawn, ending: Ending) -> None:
+    def _charge_spawn(self, spawn: Spawn, ending: SpawnEnding) -> None:
         self._spawned_s += ending.end_s
         self._engine.sleep(max(0.0, self._running.pop(spawn) + ending.end_s - self._engine.now_s()))
 
-    def _charge_and_print_failure(self, spawn: Spawn, ending: Ending) -> None:
+    def _charge_and_print_failure(self, spawn: Spawn, ending: SpawnEnding) -> None:
         """Print the failure of a `Process`, as it would itself, since nothing raises it in the parent."""
         self._charge_spawn(spawn, ending)
         if ending.failure is not None:
@@ -259,7 +259,7 @@ class Parent:
 
 
 def _stop(*_: object) -> NoReturn:
-    raise Stopped
+    raise StepLimitReached
 
 
 def guard_other_processes() -> None:

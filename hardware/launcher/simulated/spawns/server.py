@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from typing import NamedTuple, NoReturn
 
-from hardware.launcher.common.attempt import Attempt
+from hardware.launcher.common.attempt import ScriptAttempt
 from hardware.launcher.common.guard import children, fork, kill
 from hardware.launcher.common.output import open_standard_streams
 from hardware.launcher.common.script import Note, note_of
@@ -51,7 +51,7 @@ class SpawnRequest:
     began_s: float
 
 
-class Ending(NamedTuple):
+class SpawnEnding(NamedTuple):
     """How a spawn has ended.
 
     Args:
@@ -70,7 +70,7 @@ class Ending(NamedTuple):
     has_stepped: bool = False
 
 
-class Outcome(NamedTuple):
+class SimulationEnding(NamedTuple):
     """How one simulation has ended.
 
     Args:
@@ -79,18 +79,18 @@ class Outcome(NamedTuple):
         is_parent: whether the script has started ranks of its own.
     """
 
-    attempt: Attempt
+    attempt: ScriptAttempt
     exit_codes: list[int]
     failed: int | None
     has_group: bool = False
     is_parent: bool = False
 
 
-Simulate = Callable[[Sequence[SpawnRequest], Callable[[list[int]], None]], Outcome]
+Simulate = Callable[[Sequence[SpawnRequest], Callable[[list[int]], None]], SimulationEnding]
 
 
 class SpawnServer:
-    """Takes the requests of parents. A parent gets the process ids of the ranks, and then an `Ending`.
+    """Takes the requests of parents. A parent gets the process ids of the ranks, and then a `SpawnEnding`.
 
     Args:
         simulate: runs the ranks of requests, and calls its second argument with their process ids.
@@ -113,9 +113,9 @@ class SpawnServer:
                 self._launch([request], [other])
 
     @contextmanager
-    def serving(self) -> Iterator[list[Attempt]]:
+    def serving(self) -> Iterator[list[ScriptAttempt]]:
         """Serve the parents that are forked in this block. The list gets the attempts of their spawns at its end."""
-        attempts: list[Attempt] = []
+        attempts: list[ScriptAttempt] = []
         sys.stdout.flush()
         sys.stderr.flush()
         if not (pid := fork()):
@@ -192,19 +192,19 @@ class SpawnServer:
 
     def _simulate_spawn(
         self, requests: Sequence[SpawnRequest], answer: Callable[[object], None]
-    ) -> tuple[Attempt, Ending]:
+    ) -> tuple[ScriptAttempt, SpawnEnding]:
         num_ranks = sum(len(request.children) for request in requests)
         try:
             outcome = self._simulate(requests, answer)
         except TwinclockError as error:
-            outcome = Outcome(Attempt(failure=error), [1] * num_ranks, None)
+            outcome = SimulationEnding(ScriptAttempt(failure=error), [1] * num_ranks, None)
         attempt, exit_codes, failed, has_group, _ = outcome
         attempt.num_spawned = num_ranks
         note = None
         if attempt.failure is not None:
             note = note_of(attempt.failure, failed or 0)
             attempt.failure = WorkerFailed(note[1])  # only the message, since not every error can be pickled
-        return attempt, Ending(exit_codes, failed or 0, note, attempt.end_s, has_group, bool(attempt.steps_s))
+        return attempt, SpawnEnding(exit_codes, failed or 0, note, attempt.end_s, has_group, bool(attempt.steps_s))
 
 
 def _poll_children() -> set[int]:
@@ -212,9 +212,9 @@ def _poll_children() -> set[int]:
     return {pid for pid in children(os.getpid()) if not os.waitpid(pid, os.WNOHANG)[0]}
 
 
-def _read_attempts(records: io.BufferedReader) -> list[Attempt]:
+def _read_attempts(records: io.BufferedReader) -> list[ScriptAttempt]:
     """Return the attempts in a file, in the order in which their spawns began."""
-    attempts: dict[int, Attempt] = {}
+    attempts: dict[int, ScriptAttempt] = {}
     with suppress(EOFError, pickle.UnpicklingError):  # at its end, where a launcher may have been killed
         while True:
             number, attempt = pickle.load(records)

@@ -11,7 +11,7 @@ from torch.multiprocessing import ProcessContext, ProcessExitedException, Proces
 
 from hardware.launcher.common.script import Exited, failure_of
 from hardware.launcher.simulated.spawns.child import Child
-from hardware.launcher.simulated.spawns.server import Ending
+from hardware.launcher.simulated.spawns.server import SpawnEnding
 
 
 class Spawn:
@@ -29,7 +29,7 @@ class Spawn:
     def __init__(
         self,
         submit: Callable[[Spawn], int],
-        ended: Callable[[Spawn, Ending], None],
+        ended: Callable[[Spawn, SpawnEnding], None],
         may_group: bool = True,
         is_awaited: bool = False,
     ) -> None:
@@ -42,7 +42,7 @@ class Spawn:
         self.has_begun = False
         self.first = 0  # the rank of this parent's first process
         self.pids = list[int]()  # the process ids of the ranks of all nodes
-        self.ending: Ending | None = None
+        self.ending: SpawnEnding | None = None
 
     def is_running(self) -> bool:
         """Return whether the parent has yet to learn of the end."""
@@ -63,7 +63,7 @@ class Spawn:
             self.first = self._submit(self)
             self._receive()
 
-    def wait(self, timeout_s: float | None) -> Ending | None:
+    def wait(self, timeout_s: float | None) -> SpawnEnding | None:
         """Return how the spawn has ended; None if it has not within these host seconds."""
         self.begin()
         if self.ending is None and self.connection.poll(timeout_s):
@@ -75,16 +75,16 @@ class Spawn:
             message = self.connection.recv()
         except EOFError, ConnectionError:
             failure = "failed", "the launcher of the spawned ranks has ended before them", "", 0
-            message = Ending([1] * (self.first + len(self.children)), 0, failure, 0.0)
-        if isinstance(message, Ending):
+            message = SpawnEnding([1] * (self.first + len(self.children)), 0, failure, 0.0)
+        if isinstance(message, SpawnEnding):
             self.ending = message
             self.children = []
             self._ended(self, message)
         else:
-            self.pids = message  # the launcher sends these before its `Ending`
+            self.pids = message  # the launcher sends these before its `SpawnEnding`
 
 
-class Handle:
+class RankPopen:
     """Replaces the `Popen` of a process that is a rank of a spawn.
 
     Args:

@@ -25,7 +25,7 @@ class Matmul(NamedTuple):
         return 2.0 * self.batch * self.m * self.k * self.n
 
 
-class Attention(NamedTuple):
+class AttentionPass(NamedTuple):
     """One pass of fused attention.
 
     Args:
@@ -88,7 +88,7 @@ def list_trilinear_sizes(inputs: tuple) -> list[int]:
     return sizes
 
 
-def attention_of(operator: Any, inputs: tuple, options: Mapping[str, Any]) -> Attention:
+def attention_of(operator: Any, inputs: tuple, options: Mapping[str, Any]) -> AttentionPass:
     """Return the sizes of fused attention. Sequences that are packed into one sample are taken to be equally long."""
     name = operator.overloadpacket.__name__
     arguments = dict(zip(list_argument_names(operator), inputs, strict=False), **options)
@@ -105,7 +105,7 @@ def attention_of(operator: Any, inputs: tuple, options: Mapping[str, Any]) -> At
     window = arguments.get("window_size_left") or arguments.get("window_size") or 0  # of sliding-window attention
     if window > 0:
         visible = min(visible, window + max(0, arguments.get("window_size_right") or 0))
-    return Attention(heads, queries, keys, visible, query.shape[-1], value.shape[-1], name.endswith("backward"))
+    return AttentionPass(heads, queries, keys, visible, query.shape[-1], value.shape[-1], name.endswith("backward"))
 
 
 @cache

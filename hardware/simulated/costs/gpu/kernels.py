@@ -13,7 +13,7 @@ from math import ceil, gcd, inf
 
 import torch
 
-from hardware.simulated.costs.counts.matmuls import Attention, Matmul
+from hardware.simulated.costs.counts.matmuls import AttentionPass, Matmul
 from harness.errors import require
 from harness.rules import Component, NonNegative, Positive, optional
 
@@ -77,7 +77,7 @@ class Kernels(Component):
         elements = gcd(vector, max(left.stride()[-2:]), max(right.stride()[-2:]), right.size(-1))  # in one load
         return inf if elements == vector else elements * self.unaligned_flops_per_s * multiprocessors
 
-    def attention_s(self, attention: Attention, flops_per_s: float, multiprocessors: int) -> float:
+    def attention_s(self, attention: AttentionPass, flops_per_s: float, multiprocessors: int) -> float:
         """Return the seconds of a pass of fused attention, given the rate of large matmuls."""
         kernel = self.attention if self.attention != UNFUSED else next(iter(self.attention_forward))
         reached = flops_per_s * (self.attention_backward if attention.is_backward else self.attention_forward)[kernel]

@@ -26,7 +26,8 @@ PARTIAL = "partial"
 _NAMES = re.compile(  # the qualified names of functions that stand for a hand-written kernel
     r"(?i:(rms|layer)_?norm|rotary|rotate)|(\b|_)fused_|Norm\.|(\b|_)norm$|(?<![a-z])rope(?![a-z])|Ro(pe|PE)"
 )
-_CASTS = ("Recipe.", "Cast.")  # the classes of algorithms/parts/float8 that cast, as Transformer Engine's kernels do
+# The classes of algorithms/parts/float8 that cast, as Transformer Engine's kernels do.
+_CASTS = ("ScalingRecipe.", "Cast.")
 _OPTIMIZERS = str(Path(torch.optim.__file__).parent)
 _DEPTH = 16  # frames between an operator and the function that names it, with those of torch and of the meter
 _KEPT = 2**16  # at least this many of the latest autograd nodes are remembered

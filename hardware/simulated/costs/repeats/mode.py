@@ -16,9 +16,9 @@ from typing import Any
 from torch import Tensor
 
 from hardware.simulated.costs.compute import Compute, Roofline
-from hardware.simulated.costs.metering import DETACH, Meter, Price
+from hardware.simulated.costs.metering import DETACH, OperatorMeter, Price
 from hardware.simulated.costs.repeats.native import UNNUMBERED, Native, native
-from hardware.simulated.costs.repeats.tally import KEPT_CHARGES, KnownCharge, Tally
+from hardware.simulated.costs.repeats.tally import KEPT_CHARGES, ChargeTally, KnownCharge
 from hardware.simulated.costs.synchronization import may_wait
 from hardware.simulated.torch_tools.operators import ALIAS
 from harness.environment.dispatch_mode import DispatchMode
@@ -28,7 +28,7 @@ KEPT_PRICES = 100_000  # for each kind of device; when there are more, all are f
 Prices = dict[int, Price]  # by the number of a signature
 
 
-class Repeats:
+class KnownPrices:
     """The prices that the ranks of one run have found so far.
 
     Args:
@@ -38,8 +38,8 @@ class Repeats:
     def __init__(self, devices: Iterable[Compute] = ()) -> None:
         self._native = native() if any(map(_is_priced_by_signature, devices)) else None
         self._prices: dict[tuple[int, bool], Prices] = {}  # by kind of device, and whether an optimizer is stepping
-        self._charges = defaultdict[tuple[int, float], object](KnownCharge * KEPT_CHARGES)  # see `Tally.charges`
-        self._unpriced: list[Counter[str]] = []  # the `Meter.unpriced` of each rank
+        self._charges = defaultdict[tuple[int, float], object](KnownCharge * KEPT_CHARGES)  # see `ChargeTally.charges`
+        self._unpriced: list[Counter[str]] = []  # the `OperatorMeter.unpriced` of each rank
 
     def add_unpriced(self, calls: Counter[str]) -> None:
         """Let `count_unpriced` include the calls that a rank counts here."""
@@ -50,18 +50,18 @@ class Repeats:
         return sum(self._unpriced, Counter[str]())
 
     def of(
-        self, compute: Compute, meter: AbstractContextManager[object], tally: Tally | None = None
+        self, compute: Compute, meter: AbstractContextManager[object], tally: ChargeTally | None = None
     ) -> AbstractContextManager[object]:
         """Return a context that charges the same as `meter`, which is the result of `compute.watch`.
 
         Args:
             tally: lets compiled code repeat charges by itself; None if a charge does more than add to its numbers.
         """
-        if isinstance(meter, Meter):
+        if isinstance(meter, OperatorMeter):
             self.add_unpriced(meter.unpriced)
         if self._native is None or not _is_priced_by_signature(compute):
             return meter
-        assert isinstance(meter, Meter)
+        assert isinstance(meter, OperatorMeter)
         prices = [self._prices.setdefault((id(compute), is_stepping), {}) for is_stepping in (False, True)]
         if tally is not None:
             tally.charges = self._charges[id(compute), tally.factor]
@@ -84,7 +84,7 @@ class _Repeating(DispatchMode):
         prices: the known prices outside of an optimizer's step, and inside.
     """
 
-    def __init__(self, library: Native, meter: Meter, prices: list[Prices], tally: Tally | None) -> None:
+    def __init__(self, library: Native, meter: OperatorMeter, prices: list[Prices], tally: ChargeTally | None) -> None:
         super().__init__()
         self._native = library
         self._meter = meter

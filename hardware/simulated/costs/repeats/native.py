@@ -17,7 +17,7 @@ from typing import Any
 
 import torch
 
-from hardware.simulated.costs.repeats.tally import Tally
+from hardware.simulated.costs.repeats.tally import ChargeTally
 from hardware.simulated.torch_tools.compiling import CompilerFailed, NoCompiler, compiled, library_file
 from harness.environment.torch_versions import is_tried
 
@@ -32,7 +32,7 @@ class Native:
     def __init__(self, file: Path) -> None:
         self._library = ctypes.PyDLL(str(file))
         self._library.twinclock_intercept.argtypes = c_char_p, c_char_p, c_bool, c_bool
-        self._library.twinclock_watch.argtypes = py_object, py_object, py_object, c_bool, c_bool, POINTER(Tally)
+        self._library.twinclock_watch.argtypes = py_object, py_object, py_object, c_bool, c_bool, POINTER(ChargeTally)
         torch.library.define("twinclock_meter::computed", "() -> Any[]")
         self._library.twinclock_load()
 
@@ -49,7 +49,7 @@ class Native:
         fail: Callable[[BaseException], None],
         sees_views: bool,
         sees_waits: bool,
-        tally: Tally | None = None,
+        tally: ChargeTally | None = None,
     ) -> Iterator[None]:
         """Watch the calling thread in a block, whenever `mode` is its only dispatch mode.
 

@@ -11,7 +11,7 @@ class KnownCharge(Structure):
     _fields_ = (("key", c_int64), ("seconds", c_double))
 
 
-class Tally(Structure):
+class ChargeTally(Structure):
     """The numbers with which `signatures.cpp` repeats `Processor.charge`. Both add in the same order, and so agree.
 
     Attributes:

@@ -7,8 +7,8 @@ from typing import NoReturn, override
 import numpy as np
 import torch
 
-from hardware.simulated.communication.channel import ROOTED, Channel, Collective
-from hardware.simulated.communication.exchange import Carry, Exchange, Part, Post, Route
+from hardware.simulated.communication.channel import ROOTED, Channel, PendingCollective
+from hardware.simulated.communication.exchange import Carry, Exchange, ExchangePart, Post, Route
 from hardware.simulated.communication.fabric import Fabric
 from hardware.simulated.communication.plan_cache import Targets
 from hardware.simulated.communication.values import RankCall
@@ -79,7 +79,7 @@ class CollapsedChannel(Channel):
         payload_bytes: float,
         root: int,
         unequal: bool,
-    ) -> Part:
+    ) -> ExchangePart:
         is_like_others = kind == "broadcast" and root in self._places  # in a broadcast all ranks hold equal tensors
         if kind in ROOTED and len(self._simulated) < len(self.ranks) and not is_like_others:
             _refuse(self._fabric.engine, f"{call} has a root, which differs from the other ranks: {HINT}")
@@ -103,7 +103,7 @@ class CollapsedChannel(Channel):
         return super().post(sends, rank, peer, tag, tensor, route, joins, size_bytes)
 
     @override
-    def _combine(self, collective: Collective, combine: Callable[[Sequence[RankCall]], None]) -> None:
+    def _combine(self, collective: PendingCollective, combine: Callable[[Sequence[RankCall]], None]) -> None:
         if any(call.inputs or call.outputs for call in collective.calls.values()):
             problem = f"{collective.description} needs values of ranks that are not simulated"
             _refuse(self._fabric.engine, f"{problem}: {HINT}, or let its tensors be fake")

@@ -32,9 +32,9 @@ import simpy
 
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.base import Network
-from hardware.simulated.network.links import Ended, Links, Traffic
-from hardware.simulated.network.plans import Plan, Step
-from hardware.simulated.network.program import Program
+from hardware.simulated.network.links import Ended, LinkTraffic, SharedLinks
+from hardware.simulated.network.plans import Plan, TransferStep
+from hardware.simulated.network.program import TransferProgram
 from hardware.simulated.prediction.collapse.quotient import LinkKinds, quotient
 from hardware.simulated.prediction.collapse.symmetry import HINT, CannotCollapse, Symmetry, keeping
 from harness.errors import UserError
@@ -55,13 +55,13 @@ class _Prepared:
         colours: each colour of the siblings, with the links that its siblings use.
         program: the program of the ranks that represent all; None if all siblings are solved beforehand.
         taken_s: without a program, how long each rank of all siblings takes.
-        carried: without a program, what each link carries: the fields of `Traffic`; shape (4, links).
+        carried: without a program, what each link carries: the fields of `LinkTraffic`; shape (4, links).
     """
 
     ends: np.ndarray
     links: np.ndarray
     colours: list[tuple[bytes, np.ndarray]]
-    program: Program | None = None
+    program: TransferProgram | None = None
     taken_s: np.ndarray | None = None
     carried: np.ndarray | None = None
 
@@ -97,7 +97,7 @@ class CollapsedLinks:
         self._across_hosts = keeping(symmetry, self._hosts, self._sites)  # the translations that keep hosts whole
         # Plans are reduced by these translations. Being fewer, they divide the ranks into finer classes. See `rotate`.
         self._fine = self._across_hosts
-        self._links = Links(network, engine, symmetry.num_ranks)
+        self._links = SharedLinks(network, engine, symmetry.num_ranks)
         self._wires = network.wires(symmetry.num_ranks)
         self._kinds = LinkKinds(self._wires, self._wires.bandwidth_bytes_per_s)
         self._prepared: dict[tuple[Plan, bytes], _Prepared] = {}  # a cache, by plan and devices
@@ -155,12 +155,12 @@ class CollapsedLinks:
     def schedule_changes(self, origin_s: float) -> None:
         """Do nothing: a network whose links change cannot be collapsed."""
 
-    def traffic(self) -> dict[str, Traffic]:
+    def traffic(self) -> dict[str, LinkTraffic]:
         """Return what each link has carried so far, by name; of links that are symmetric, only the first."""
         first = self._kinds.first
         rows = self._links.carried()[:, self._kinds.first] + self._carried
         names = self._wires.names
-        return {names[i]: Traffic(*rows[:, i].tolist()) for i in np.flatnonzero(first == np.arange(len(first)))}
+        return {names[i]: LinkTraffic(*rows[:, i].tolist()) for i in np.flatnonzero(first == np.arange(len(first)))}
 
     def broken(self) -> list[str]:
         """Return an empty list: a network whose links break cannot be collapsed."""
@@ -271,7 +271,7 @@ class CollapsedLinks:
     def _solve_siblings(self, plan: Plan, siblings: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return how long each rank of all siblings takes if nothing else is in flight, and what the links carry."""
         quiet = _Quiet()
-        links = Links(self._network, quiet, self._symmetry.num_ranks)  # type: ignore[arg-type]
+        links = SharedLinks(self._network, quiet, self._symmetry.num_ranks)  # type: ignore[arg-type]
         taken_s = np.zeros(siblings.size)
 
         def ended(indices: np.ndarray) -> None:
@@ -359,16 +359,16 @@ def _put_side_by_side(plan: Plan, times: int) -> Plan:
     """Return the plan in which this many groups carry out the given one at the same time."""
     shifts = np.arange(times) * plan.num_ranks  # the first rank of each group
 
-    def repeat_step(step: Step) -> Step:
+    def repeat_step(step: TransferStep) -> TransferStep:
         sources = (shifts[:, None] + step.sources).ravel()
-        return Step(sources, (shifts[:, None] + step.destinations).ravel(), np.tile(step.payload_bytes, times))
+        return TransferStep(sources, (shifts[:, None] + step.destinations).ravel(), np.tile(step.payload_bytes, times))
 
     hosts = None if plan.hosts is None else np.tile(plan.hosts, times)
     rounds = tuple((repeat_step(step), repeats) for step, repeats in plan.rounds)
     return replace(plan, num_ranks=times * plan.num_ranks, rounds=rounds, hosts=hosts)
 
 
-def _find_used_links(program: Program, is_sender: np.ndarray) -> np.ndarray:
+def _find_used_links(program: TransferProgram, is_sender: np.ndarray) -> np.ndarray:
     """Return the links over which some ranks of a program send. `is_sender` is a mask of these ranks."""
     routes = [np.zeros(0, np.int64)]
     for offsets in program.offsets:

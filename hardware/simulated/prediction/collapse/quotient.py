@@ -14,8 +14,8 @@ import numpy as np
 
 from hardware.simulated.network import arrays
 from hardware.simulated.network.base import Wires
-from hardware.simulated.network.plans import Plan, Step
-from hardware.simulated.network.program import Program
+from hardware.simulated.network.plans import Plan, TransferStep
+from hardware.simulated.network.program import TransferProgram
 from hardware.simulated.prediction.collapse.symmetry import Symmetry
 
 
@@ -29,7 +29,7 @@ class Quotient:
         links: the links that the program uses, each the first of its kind.
     """
 
-    program: Program
+    program: TransferProgram
     ranks: np.ndarray
     links: np.ndarray
 
@@ -117,7 +117,7 @@ class _Transfers:
     efficiency: float
 
     @staticmethod
-    def of(step: Step, plan: Plan, siblings: np.ndarray, symmetry: Symmetry, wires: Wires) -> _Transfers | None:
+    def of(step: TransferStep, plan: Plan, siblings: np.ndarray, symmetry: Symmetry, wires: Wires) -> _Transfers | None:
         """Return the transfers of all sibling groups; None if a translation maps a transfer to one that is missing."""
         sources = siblings[:, step.sources].ravel()
         destinations = siblings[:, step.destinations].ravel()
@@ -203,7 +203,7 @@ class _Table:
 
 
 def _assemble_quotient(plan: Plan, ranks: np.ndarray, tables: list[_Table]) -> Quotient:
-    """Join the tables of a plan's rounds into one `Program`, whose ranks are the representatives `ranks`."""
+    """Join the tables of a plan's rounds into one `TransferProgram`, whose ranks are the representatives `ranks`."""
     num_ranks = len(ranks)
     rounds = []
     expect = []  # for each round, the number of transfers in which each rank takes part
@@ -215,13 +215,13 @@ def _assemble_quotient(plan: Plan, ranks: np.ndarray, tables: list[_Table]) -> Q
         sent = np.bincount(table.sources, minlength=num_ranks)
         expect.append(sent + np.bincount(destinations, minlength=num_ranks))
         offsets.append(begin + np.append(0, np.cumsum(sent)))
-        rounds.append((Step(table.sources, destinations, table.sends["payload_bytes"]), times))
+        rounds.append((TransferStep(table.sources, destinations, table.sends["payload_bytes"]), times))
         sends.append(table.sends)
         begin += len(table.sends)
     joined = np.concatenate(sends)
     joined["route"] = np.append(0, np.cumsum(joined["hops"]))[:-1]  # where each send's route begins in `routes`
     routes = np.concatenate([np.zeros(0, np.int64), *[table.routes for table in tables]])
-    program = Program(
+    program = TransferProgram(
         replace(plan, num_ranks=num_ranks, rounds=tuple(rounds), hosts=None),
         np.cumsum([times for _, times in plan.rounds], dtype=np.int64),
         joined,

@@ -17,7 +17,7 @@ from torch import nn
 from hardware.simulated.prediction.replay import watchers
 from hardware.simulated.prediction.replay.dry_run import BlockPass, DryRun, Release
 from hardware.simulated.prediction.replay.kernel_ends import between_ends, comes_from_matmul, end_before
-from hardware.simulated.prediction.replay.player import Player
+from hardware.simulated.prediction.replay.player import Replayer
 from hardware.simulated.prediction.replay.signature import Signature, is_sharded, positions, positions_read
 from hardware.simulated.prediction.replay.tape import NotRepeatable, Tape
 from hardware.simulated.prediction.replay.tensors import Like
@@ -25,7 +25,7 @@ from harness.environment.torch_private import FakeTensor, tree_leaves, tree_map_
 
 
 @dataclass
-class Library:
+class SharedRecordings:
     """The recordings that the ranks of a run share.
 
     Attributes:
@@ -55,12 +55,14 @@ class Blocks:
         replayed: the number of calls that were replayed.
     """
 
-    def __init__(self, player: Player, library: Library, give_up: Callable[[str], None], replays: bool) -> None:
+    def __init__(
+        self, player: Replayer, library: SharedRecordings, give_up: Callable[[str], None], replays: bool
+    ) -> None:
         self.player = player
         self.library = library
         self.give_up = give_up
         self.replays = replays
-        self.called: set[Block] | None = None
+        self.called: set[BlockForward] | None = None
         self.may_replay = False
         self.replayed = 0
         self.modules: set[nn.Module] = set()
@@ -74,7 +76,7 @@ class Blocks:
             uses = Counter(id(parameter) for _, parameter in root.named_parameters(remove_duplicate=False))
             for block in _find_blocks(root):
                 if all(uses[id(parameter)] == 1 for parameter in block.parameters()):
-                    block.forward = Block(self, block)
+                    block.forward = BlockForward(self, block)
 
     def accumulate(self, parameter: Any, like: Like, matmul_s: float | None) -> None:
         """Store or add a gradient of layout `like` and call the hooks, as autograd's AccumulateGrad does."""
@@ -116,7 +118,7 @@ def _find_blocks(module: nn.Module) -> Iterator[nn.Module]:
             yield from _find_blocks(child)
 
 
-class Block:
+class BlockForward:
     """Stands in for the `forward` of a block."""
 
     def __init__(self, blocks: Blocks, module: nn.Module) -> None:
@@ -126,7 +128,7 @@ class Block:
         self._slots = [(inner._parameters, name) for inner in module.modules() for name in inner._parameters]
         self._modules = list(module.modules())
         self._positions = positions(module)
-        self._number: int | None = None  # the number of its signature in `Library.numbers`
+        self._number: int | None = None  # the number of its signature in `SharedRecordings.numbers`
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         """Replay the forward pass if that is possible, else run it."""

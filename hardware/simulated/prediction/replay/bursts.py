@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
 from typing import Any, NamedTuple
 
-from hardware.simulated.devices.streams import Stream
-from hardware.simulated.prediction.replay.links import Alone
-from hardware.simulated.prediction.replay.tape import Charge, Collective, Entry, Start, Wait
+from hardware.simulated.devices.streams import DeviceStream
+from hardware.simulated.prediction.replay.links import LoneCollective
+from hardware.simulated.prediction.replay.tape import Charge, Entry, StartCollective, TapedCollective, Wait
 from hardware.timeline import Exchanged
 
 
@@ -32,8 +32,8 @@ class _Exchange(NamedTuple):
     """The call of a collective. If `alone` is None, it is the wait for that collective instead."""
 
     issued_s: float
-    collective: Collective
-    alone: Alone | None
+    collective: TapedCollective
+    alone: LoneCollective | None
 
 
 class Burst:
@@ -49,13 +49,15 @@ class Burst:
         sent_bytes: the payload of all its collectives.
     """
 
-    def __init__(self, entries: Sequence[Entry], launch_s: float, alone: Callable[[Collective], Alone | None]) -> None:
+    def __init__(
+        self, entries: Sequence[Entry], launch_s: float, alone: Callable[[TapedCollective], LoneCollective | None]
+    ) -> None:
         self.stream = entries[0].stream
         self.host_s = 0.0
         self.sent_bytes = 0
-        self.counts: Counter[Alone] = Counter()
+        self.counts: Counter[LoneCollective] = Counter()
         self._steps: list[_Run | _Exchange] = []
-        self._sizes: dict[Collective, tuple[int, str]] = {}  # the sent bytes and the description of each
+        self._sizes: dict[TapedCollective, tuple[int, str]] = {}  # the sent bytes and the description of each
         for is_charge, group in groupby(entries, lambda entry: isinstance(entry, Charge)):
             stretch = list(group)
             if is_charge:
@@ -76,12 +78,12 @@ class Burst:
         return _Run(ready_s, total_s, operators)
 
     def _add_exchanges(
-        self, entries: list[Any], launch_s: float, alone: Callable[[Collective], Alone | None]
+        self, entries: list[Any], launch_s: float, alone: Callable[[TapedCollective], LoneCollective | None]
     ) -> Iterator[_Exchange]:
         for entry in entries:
             collective = entry.collective
             timing = None
-            if isinstance(entry, Start):
+            if isinstance(entry, StartCollective):
                 timing = alone(collective)
                 assert timing is not None
                 if collective not in self._sizes:
@@ -91,7 +93,7 @@ class Burst:
                 self.counts[timing] += 1
             yield _Exchange(self.host_s, collective, timing)
 
-    def evaluate(self, stream: Stream, host_s: float, numbers: Iterator[int]) -> None:
+    def evaluate(self, stream: DeviceStream, host_s: float, numbers: Iterator[int]) -> None:
         """Advance a stream by this burst, which the host began to issue at `host_s`.
 
         Args:
@@ -100,7 +102,7 @@ class Burst:
         device = stream.device
         computed = stream.computing.add
         account = device.account
-        ends_s = dict[Collective, float]()
+        ends_s = dict[TapedCollective, float]()
         lane_s = 0.0  # the end of the last collective, before which the next one cannot begin
         other_streams = [other for other in device.kernels._streams if other is not stream]
         device.kernels._streams[stream] = None  # an ordered set, in which other streams' kernels look for this one
@@ -137,14 +139,14 @@ class Burst:
 
 
 def compiled(
-    entries: Sequence[Entry], launch_s: float, alone: Callable[[Collective], Alone | None] | None
+    entries: Sequence[Entry], launch_s: float, alone: Callable[[TapedCollective], LoneCollective | None] | None
 ) -> list[Burst | Entry]:
     """Return the entries, with each stretch of one stream's work that a burst can hold replaced by a burst.
 
     Args:
         alone: as in `Burst`; None to keep all collectives out of bursts.
     """
-    kinds = (Charge, Start, Wait) if alone is not None and _are_alone(entries, alone) else (Charge,)
+    kinds = (Charge, StartCollective, Wait) if alone is not None and _are_alone(entries, alone) else (Charge,)
     compiled_entries: list[Burst | Entry] = []
     for (fits, _), group in groupby(entries, lambda entry: (isinstance(entry, kinds), entry.stream)):
         stretch = list(group)
@@ -159,15 +161,17 @@ def _is_computing(entry: Entry) -> bool:
     return isinstance(entry, Charge) and entry.run_s > 0
 
 
-def _are_alone(entries: Sequence[Entry], alone: Callable[[Collective], Alone | None]) -> bool:
+def _are_alone(entries: Sequence[Entry], alone: Callable[[TapedCollective], LoneCollective | None]) -> bool:
     """Return whether one stream does all the work, with one group at a time, and no event lies inside a collective."""
-    collectives = {entry.collective for entry in entries if isinstance(entry, Start)}
-    busy_streams = {entry.stream for entry in entries if isinstance(entry, Start | Wait) or _is_computing(entry)}
+    collectives = {entry.collective for entry in entries if isinstance(entry, StartCollective)}
+    busy_streams = {
+        entry.stream for entry in entries if isinstance(entry, StartCollective | Wait) or _is_computing(entry)
+    }
     if not collectives or len(busy_streams) > 1:
         return False
-    pending: set[Collective] = set()
+    pending: set[TapedCollective] = set()
     for entry in entries:
-        if isinstance(entry, Start):
+        if isinstance(entry, StartCollective):
             if any(collective.group != entry.collective.group for collective in pending):
                 return False
             pending.add(entry.collective)

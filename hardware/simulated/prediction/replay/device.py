@@ -9,22 +9,22 @@ import torch
 import torch.distributed as dist
 from torch import nn
 
-from hardware.simulated.communication.exchange import Part
+from hardware.simulated.communication.exchange import ExchangePart
 from hardware.simulated.costs.pace import Pace
 from hardware.simulated.devices.device_memory import DeviceMemory
-from hardware.simulated.devices.streams import Stream, StreamDevice, Task
+from hardware.simulated.devices.streams import DeviceStream, StreamDevice, Task
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.prediction.replay.tape import (
     Charge,
-    Collective,
     Follow,
-    Message,
-    Post,
-    Record,
-    Recording,
-    Start,
+    PostMessage,
+    RecordEvent,
+    StartCollective,
     Tape,
+    TapedCollective,
+    TapedMessage,
+    TapeRecording,
     Wait,
 )
 from hardware.simulated.prediction.replay.tensors import storage_key
@@ -39,7 +39,7 @@ class TapedMemory(DeviceMemory):
 
     def __init__(self) -> None:
         super().__init__()
-        self.recording: Recording | None = None
+        self.recording: TapeRecording | None = None
         self.kinds: dict[str, int] = {}
         self._sorted_in = -1  # the step in which `kinds` was last found
         self.steps = 0  # the number of steps that have begun
@@ -101,7 +101,7 @@ def _collect_storage_keys(tensors: Iterable[Any]) -> set[int]:
     return {storage_key(getattr(tensor, "_local_tensor", tensor)) for tensor in tensors if tensor is not None}
 
 
-class TapedStream(Stream):
+class TapedStream(DeviceStream):
     """A stream whose events, and waits for them, go onto its device's tape."""
 
     device: TapedDevice
@@ -113,7 +113,7 @@ class TapedStream(Stream):
         if recording.is_dry_run:
             recording.spoil("it uses streams")
         signal = super().mark()
-        recording.tape.entries.append(Record(self, recording.events.setdefault(signal, object())))
+        recording.tape.entries.append(RecordEvent(self, recording.events.setdefault(signal, object())))
         return signal
 
     @override
@@ -136,20 +136,20 @@ class TapedDevice(StreamDevice):
     memory: TapedMemory
 
     def __init__(self, engine: Engine, pace: Pace, launch_s: float, share: float = 0.0) -> None:
-        self.writing: Recording | None = None
+        self.writing: TapeRecording | None = None
         super().__init__(engine, pace, launch_s, share)
-        self._default.__class__ = TapedStream  # the base class has made a plain `Stream`
+        self._default.__class__ = TapedStream  # the base class has made a plain `DeviceStream`
         self.memory = TapedMemory()
         self.engine = engine
         self.launch_s = launch_s
 
     @contextmanager
-    def recording(self, is_dry_run: bool = False, is_step: bool = False) -> Iterator[Recording]:
+    def recording(self, is_dry_run: bool = False, is_step: bool = False) -> Iterator[TapeRecording]:
         """Record the work in this context. A dry run leaves no trace on the clock, in memory or on another tape."""
         outer = self.writing
         peak_bytes = self.memory.peak_bytes
         old_keys = set(self.memory._sizes) if is_dry_run else set()
-        self.writing = self.memory.recording = recording = Recording(is_dry_run, is_step)
+        self.writing = self.memory.recording = recording = TapeRecording(is_dry_run, is_step)
         begun_bytes = self.memory.now_bytes
         try:
             yield recording
@@ -176,20 +176,24 @@ class TapedDevice(StreamDevice):
             self.writing = recording
 
     def start(
-        self, collective: Collective | Message, tensors: Sequence[torch.Tensor], call: Callable[[], Any]
+        self, collective: TapedCollective | TapedMessage, tensors: Sequence[torch.Tensor], call: Callable[[], Any]
     ) -> dist.Work:
         """Record a collective or a message that fills `tensors`, and `call` it unless this is a dry run."""
         recording = self.writing
         assert recording is not None
         stream = self._get_stream_for_tape()
-        entry = Post(stream, collective) if isinstance(collective, Message) else Start(stream, collective)
+        entry = (
+            PostMessage(stream, collective)
+            if isinstance(collective, TapedMessage)
+            else StartCollective(stream, collective)
+        )
         recording.tape.entries.append(entry)
         recording.pending.add(collective)
         with self.unrecorded():
             work = None if recording.is_dry_run else call()
         return _RecordedWork(self, collective, tensors, work)
 
-    def wait(self, collective: Collective | Message) -> None:
+    def wait(self, collective: TapedCollective | TapedMessage) -> None:
         """Record that the current stream waits for a collective."""
         if (recording := self.writing) is not None:
             recording.tape.entries.append(Wait(self._get_stream_for_tape(), collective))
@@ -200,7 +204,7 @@ class TapedDevice(StreamDevice):
         if self.writing is not None:
             self.writing.spoil(why)
 
-    def _get_stream_for_tape(self) -> Stream | None:
+    def _get_stream_for_tape(self) -> DeviceStream | None:
         return None if self.writing is not None and self.writing.is_dry_run else self.current_stream()
 
     @override
@@ -212,20 +216,20 @@ class TapedDevice(StreamDevice):
         super().charge(launch_s, run_s)
 
     @override
-    def new_stream(self, carries: bool = False) -> Stream:
+    def new_stream(self, carries: bool = False) -> DeviceStream:
         stream = super().new_stream(carries)
         if not carries:
             stream.__class__ = TapedStream
         return stream
 
     @override
-    def issue_to(self, stream: Stream) -> None:
+    def issue_to(self, stream: DeviceStream) -> None:
         if self.writing is not None and self.writing.is_dry_run:
             self.spoil("it uses streams")
         super().issue_to(stream)
 
     @override
-    def work(self, part: Part, *arguments: Any, **options: Any) -> dist.Work:
+    def work(self, part: ExchangePart, *arguments: Any, **options: Any) -> dist.Work:
         self.spoil("it sends or receives")  # `start` has taken collectives off the tape
         return super().work(part, *arguments, **options)
 
@@ -235,7 +239,7 @@ class TapedDevice(StreamDevice):
         super().block(signal)
 
     @override
-    def hold(self, part: Part, timeout_s: float) -> None:
+    def hold(self, part: ExchangePart, timeout_s: float) -> None:
         self.spoil("it waits for earlier work")
         super().hold(part, timeout_s)
 
@@ -251,7 +255,7 @@ class _RecordedWork(dist.Work):
     def __init__(
         self,
         device: TapedDevice,
-        collective: Collective | Message,
+        collective: TapedCollective | TapedMessage,
         tensors: Sequence[torch.Tensor],
         work: dist.Work | None,
     ) -> None:

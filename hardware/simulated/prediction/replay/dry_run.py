@@ -22,8 +22,8 @@ import torch
 from hardware.simulated.communication.values import is_fake
 from hardware.simulated.prediction.replay import watchers
 from hardware.simulated.prediction.replay.kernel_ends import end_before, matmul_s
-from hardware.simulated.prediction.replay.player import Player
-from hardware.simulated.prediction.replay.tape import NotRepeatable, Recording, Tape
+from hardware.simulated.prediction.replay.player import Replayer
+from hardware.simulated.prediction.replay.tape import NotRepeatable, Tape, TapeRecording
 from hardware.simulated.prediction.replay.tensors import Like, storage_key
 
 # A tensor that the block no longer needs: its n-th input, its output, or the output's gradient.
@@ -56,11 +56,11 @@ class BlockPass:
 class DryRun:
     """Makes one recording of a block. Its `end_before` calls end fused kernels where tapes end (kernel_ends.py)."""
 
-    def __init__(self, player: Player) -> None:
+    def __init__(self, player: Replayer) -> None:
         self._player = player
         self._watched = dict[Release, weakref.ref]()  # the storages whose release cuts the tape
         self._found: BlockPass | None = None  # the result, set only while the backward pass is being recorded
-        self._recording: Recording
+        self._recording: TapeRecording
 
     def record(
         self, forward: Callable[..., Any], likes: Sequence[Like], parameters: Sequence[torch.Tensor]
@@ -178,7 +178,7 @@ class DryRun:
 
 
 @contextmanager
-def without_python_randomness(recording: Recording) -> Iterator[None]:
+def without_python_randomness(recording: TapeRecording) -> Iterator[None]:
     """Spoil a recording if its work draws from the generators of Python or NumPy, whose numbers may steer it."""
     python_state = random.getstate()
     numpy_state: Any = np.random.get_state()

@@ -26,7 +26,7 @@ _FIRST = np.zeros(1, np.int64)  # the one simulated rank of a group
 
 
 @dataclass(frozen=True, eq=False)
-class Alone:
+class LoneCollective:
     """A collective that has its links to itself.
 
     Args:
@@ -53,7 +53,8 @@ class ReservedLinks(CollapsedLinks):
 
     def __init__(self, network: Network, engine: Engine, symmetry: Symmetry) -> None:
         super().__init__(network, engine, symmetry)
-        self._alone: dict[tuple[Plan, bytes], Alone | None] = {}  # a group is identified by the bytes of its ranks
+        # A group is identified by the bytes of its ranks.
+        self._alone: dict[tuple[Plan, bytes], LoneCollective | None] = {}
         self._uses: dict[tuple[Plan, bytes], list[tuple[float, float]]] = defaultdict(list)  # unreserved intervals
         # the reserved intervals, by the rank that has reserved and the set of links
         self._reserved: dict[tuple[int, frozenset[int]], list[tuple[float, float]]] = defaultdict(list)
@@ -67,7 +68,7 @@ class ReservedLinks(CollapsedLinks):
         """Whether collectives between hosts may be reserved."""
         return self.issued >= LONG_RUN
 
-    def alone(self, plan: Plan, devices: np.ndarray) -> Alone | None:
+    def alone(self, plan: Plan, devices: np.ndarray) -> LoneCollective | None:
         """Return the time and the links of a plan on an idle network; None unless it is likely to have them to itself.
 
         That is likely if its ranks end together, and lie on hosts where all ranks do the same.
@@ -84,10 +85,10 @@ class ReservedLinks(CollapsedLinks):
                 users.add(key[1])
                 self._shared |= users if len(users) > 1 else set()
             is_inside = not np.ptp(hosts)  # all ranks are on one host
-            self._alone[key] = None if taken_s is None else Alone(taken_s, links, prepared.program, is_inside)
+            self._alone[key] = None if taken_s is None else LoneCollective(taken_s, links, prepared.program, is_inside)
         return self._alone[key]
 
-    def reserve(self, rank: int, counts: Counter[Alone], begin_s: float, end_s: float) -> None:
+    def reserve(self, rank: int, counts: Counter[LoneCollective], begin_s: float, end_s: float) -> None:
         """Note that a rank has carried out these collectives between two times, as if they were alone."""
         key = rank, frozenset().union(*(alone.links for alone in counts))
         for alone, times in counts.items():

@@ -15,7 +15,7 @@ from hardware.simulated.prediction.replay.blocks import Blocks
 from hardware.simulated.prediction.replay.dry_run import without_python_randomness
 from hardware.simulated.prediction.replay.kernel_ends import end_before
 from hardware.simulated.prediction.replay.steps import ReplayedSteps
-from hardware.simulated.prediction.replay.tape import Recording, Tape
+from hardware.simulated.prediction.replay.tape import Tape, TapeRecording
 from hardware.simulated.prediction.replay.tensors import Like, storage_key
 from harness.core.declarations.repeats import Repeats, StagePasses
 
@@ -94,7 +94,7 @@ class ReplayedPasses(Repeats):
             self.in_pass = False
 
     @contextmanager
-    def recording(self) -> Iterator[Recording]:
+    def recording(self) -> Iterator[TapeRecording]:
         """Record a pass, or a part of one, while it is run."""
         with self.player.device.recording() as recording, without_python_randomness(recording):
             yield recording
@@ -170,7 +170,7 @@ def _compute_and_end_kernel[Result](compute: Callable[[], Result]) -> Result:
     return result
 
 
-def _describe_tensors(result: Any, recording: Recording) -> Any:
+def _describe_tensors(result: Any, recording: TapeRecording) -> Any:
     """Return the descriptions of the tensors in a result, in tuples like its own; None for anything else."""
     if isinstance(result, torch.Tensor):
         if not (is_fake(result) and recording.hand_over(storage_key(result))):

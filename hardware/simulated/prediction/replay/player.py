@@ -9,31 +9,31 @@ import torch
 import torch.distributed as dist
 
 from hardware.simulated.communication import values
-from hardware.simulated.devices.streams import Stream
+from hardware.simulated.devices.streams import DeviceStream
 from hardware.simulated.prediction.replay.bursts import Burst, compiled
 from hardware.simulated.prediction.replay.device import TapedDevice
 from hardware.simulated.prediction.replay.kernel_ends import end_before
-from hardware.simulated.prediction.replay.links import Alone, ReservedLinks
+from hardware.simulated.prediction.replay.links import LoneCollective, ReservedLinks
 from hardware.simulated.prediction.replay.tape import (
     Charge,
-    Collective,
     Entry,
-    Message,
     Pass,
-    Post,
-    Record,
-    Start,
+    PostMessage,
+    RecordEvent,
+    StartCollective,
     Tape,
+    TapedCollective,
+    TapedMessage,
     Wait,
 )
 from hardware.simulated.prediction.replay.tensors import Like
-from hardware.simulated.torch_backend.messages import Messages
+from hardware.simulated.torch_backend.messages import MessagePoster
 from hardware.simulated.torch_backend.process_group import SimulatedGroup
 from hardware.simulated.torch_backend.torch_world import RankWorld
 from harness.core.declarations.headers import is_copied_in_background
 
 
-class Player:
+class Replayer:
     """The tapes of one rank.
 
     Args:
@@ -47,7 +47,7 @@ class Player:
         self._fabric: Any = world.fabric
         self._reserves = reserves and isinstance(getattr(world.fabric, "links", None), ReservedLinks)
         self._begun: dict[object, Any] = {}  # the last work of each collective, and the last signal of each event
-        self._alone_by_call: dict[tuple, Alone | None] = {}
+        self._alone_by_call: dict[tuple, LoneCollective | None] = {}
 
     def position(self, group: dist.ProcessGroup) -> int | None:
         """Return the position of a group among those of this rank; None if torch does not list it."""
@@ -64,13 +64,13 @@ class Player:
         matched = [Like.of(tensor).new() for tensor in call.matched]  # the tape must not keep the originals alive
         inputs = [Like.of(tensor).new() for tensor in call.inputs]
         taped_call = replace(call, matched=matched, inputs=inputs, outputs=(), factor=None)
-        collective = Collective(position, taped_call, kind, payload_bytes, root[0] if root else 0)
+        collective = TapedCollective(position, taped_call, kind, payload_bytes, root[0] if root else 0)
         return self.device.start(collective, call.outputs, partial(meet, group, *arguments))
 
     def post(
-        self, post: Callable[..., dist.Work], messages: Messages, sends: bool, tensor: Any, *rest: Any
+        self, post: Callable[..., dist.Work], messages: MessagePoster, sends: bool, tensor: Any, *rest: Any
     ) -> dist.Work:
-        """Record a send or a receive, and call it through `post`, which is the original `Messages.post_on`."""
+        """Record a send or a receive, and call it through `post`, which is the original `MessagePoster.post_on`."""
         call = partial(post, messages, sends, tensor, *rest)
         recording = self.device.writing
         groups: Any = self._world.pg_map
@@ -81,7 +81,7 @@ class Player:
         is_recording_step = recording is not None and recording.is_step
         if not is_recording_step or position is None or not values.is_fake(tensor):
             return call()  # the device spoils the recording
-        return self.device.start(Message(position, (sends, Like.of(tensor).new(), *rest)), [tensor], call)
+        return self.device.start(TapedMessage(position, (sends, Like.of(tensor).new(), *rest)), [tensor], call)
 
     def new(self, like: Like) -> torch.Tensor:
         """Return a new tensor that the device's memory counts."""
@@ -120,7 +120,7 @@ class Player:
             tape.compiled[key] = compiled(tape.entries, self.device.launch_s, self._time_alone if reserves else None)
         return tape.compiled[key]
 
-    def _issue_entries(self, entries: list[Burst | Entry], current: Stream) -> None:
+    def _issue_entries(self, entries: list[Burst | Entry], current: DeviceStream) -> None:
         device = self.device
         begun = self._begun
         for entry in entries:
@@ -131,24 +131,24 @@ class Player:
             device.issue_to(stream)
             if isinstance(entry, Charge):
                 device.charge(entry.launch_s, entry.run_s)
-            elif isinstance(entry, Start):
+            elif isinstance(entry, StartCollective):
                 collective = entry.collective
                 arguments = collective.call, values.nothing, collective.kind, collective.payload_bytes, collective.root
                 begun[collective] = self._get_group(collective)._meet(*arguments, dense=False)
                 if self._reserves:
                     self._fabric.links.issued += 1
-            elif isinstance(entry, Post):
+            elif isinstance(entry, PostMessage):
                 begun[entry.message] = self._get_group(entry.message)._messages.post_on(*entry.message.arguments)
             elif isinstance(entry, Pass):
                 self._issue_entries(self._compile_tape(entry.tape, self._reserves), stream)
             elif isinstance(entry, Wait):
                 begun[entry.collective].wait()
-            elif isinstance(entry, Record):
+            elif isinstance(entry, RecordEvent):
                 begun[entry.event] = stream.mark()
             else:  # a `Follow`
                 stream.put(begun[entry.event])
 
-    def _issue_burst(self, burst: Burst, stream: Stream) -> None:
+    def _issue_burst(self, burst: Burst, stream: DeviceStream) -> None:
         """Charge the host for all launches of a burst now, and queue the device's work as one task of the stream."""
         engine = self.device.engine
         fabric = self._fabric
@@ -157,17 +157,17 @@ class Player:
         self.device.account.issuing.add(host_s, engine.current.local_s)
         fabric.count_sent(self._rank, burst.sent_bytes, None)
 
-        def run(stream: Stream) -> None:
+        def run(stream: DeviceStream) -> None:
             burst.evaluate(stream, host_s, fabric._numbers)
             if burst.counts:
                 fabric.links.reserve(self._rank, burst.counts, engine.env.now, stream.end_s)
 
         stream.put(run)
 
-    def _get_group(self, collective: Collective | Message) -> Any:
+    def _get_group(self, collective: TapedCollective | TapedMessage) -> Any:
         return list(self._world.pg_map)[collective.group]
 
-    def _time_alone(self, collective: Collective) -> Alone | None:
+    def _time_alone(self, collective: TapedCollective) -> LoneCollective | None:
         """Return a collective's time on idle links (`ReservedLinks.alone`); None if it may not reserve them."""
         key = collective.group, collective.kind, collective.payload_bytes, collective.root, collective.call.targets
         if key not in self._alone_by_call:

@@ -1,7 +1,7 @@
 """Switches replay on for the ranks of one run.
 
 Replaced, for the threads of these ranks: `nn.Module.__call__`, which finds the blocks of a model, and
-`SimulatedGroup._meet` and `Messages.post_on`, through which all collectives and messages go.
+`SimulatedGroup._meet` and `MessagePoster.post_on`, through which all collectives and messages go.
 """
 
 import threading
@@ -14,11 +14,11 @@ from torch.nn.parallel import DistributedDataParallel
 
 from hardware.simulated.costs.compute import Compute, Roofline
 from hardware.simulated.execution.run_state import Machine
-from hardware.simulated.prediction.replay.blocks import Blocks, Library
+from hardware.simulated.prediction.replay.blocks import Blocks, SharedRecordings
 from hardware.simulated.prediction.replay.links import ReservedLinks
 from hardware.simulated.prediction.replay.passes import ReplayedPasses
-from hardware.simulated.prediction.replay.player import Player
-from hardware.simulated.torch_backend.messages import Messages
+from hardware.simulated.prediction.replay.player import Replayer
+from hardware.simulated.torch_backend.messages import MessagePoster
 from hardware.simulated.torch_backend.process_group import SimulatedGroup
 from hardware.simulated.torch_backend.torch_world import current_world
 from hardware.simulated.torch_tools.replaced import replaced
@@ -54,7 +54,7 @@ class Replay:
         self._reserves = reserves
         self._rotates = rotates
         self._machine: Machine
-        self._libraries: dict[int, Library] = {}
+        self._libraries: dict[int, SharedRecordings] = {}
         self._thread = threading.local()
         self.ranks: list[ReplayedPasses] = []
         self.gave_up = ""
@@ -104,7 +104,7 @@ class Replay:
                 links.rotate()
         original_call = nn.Module.__call__
         original_meet = SimulatedGroup._meet
-        original_post = Messages.post_on
+        original_post = MessagePoster.post_on
         thread = self._thread  # has `passes` only in the threads of ranks; see `of_rank`
 
         def is_outermost() -> bool:
@@ -130,11 +130,11 @@ class Replay:
         def record_meet(group: SimulatedGroup, /, *args: Any, **kwargs: Any) -> Any:
             return thread.passes.player.meet(original_meet, group, *args, **kwargs)
 
-        def record_post(messages: Messages, /, *args: Any) -> Any:
+        def record_post(messages: MessagePoster, /, *args: Any) -> Any:
             return thread.passes.player.post(original_post, messages, *args)
 
         with (  # a replacement is called only while its condition holds in the calling thread
-            replaced(Messages, {"post_on": record_post}, is_recording),
+            replaced(MessagePoster, {"post_on": record_post}, is_recording),
             replaced(nn.Module, {"__call__": call_outermost}, is_outermost),
             replaced(SimulatedGroup, {"_meet": record_meet}, is_recording),
             rare_full_collections(),  # hosts queue whole steps ahead of their devices, so many objects are alive
@@ -147,8 +147,8 @@ class Replay:
         if not self.applies:
             yield
             return
-        library = self._libraries.setdefault(id(self._machine.compute_of(rank)), Library())
-        player = Player(rank, current_world(), self._reserves)
+        library = self._libraries.setdefault(id(self._machine.compute_of(rank)), SharedRecordings())
+        player = Replayer(rank, current_world(), self._reserves)
         passes = ReplayedPasses(Blocks(player, library, self._give_up, self._replays))
         self.ranks.append(passes)
         self._thread.passes = passes

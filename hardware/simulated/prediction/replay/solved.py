@@ -1,4 +1,4 @@
-"""Links that remember how long any program takes alone. `Links` knows that only for programs that run in lockstep."""
+"""Links that remember how long any program takes alone. `SharedLinks` knows that only for programs in lockstep."""
 
 from functools import cached_property
 from typing import override
@@ -7,29 +7,29 @@ import numpy as np
 
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.base import Network
-from hardware.simulated.network.links import Links, _Alone
-from hardware.simulated.network.program import Program
+from hardware.simulated.network.links import SharedLinks, _Alone
+from hardware.simulated.network.program import TransferProgram
 from hardware.simulated.prediction.collapse.links import _Quiet
 
 ROUNDING = 1e-12  # fraction of a time below which two times differ only by rounding
 
 
-class SolvedLinks(Links):
-    """Links whose bandwidths never change, so that a `Program`, a plan with its routes, is solved alone only once."""
+class SolvedLinks(SharedLinks):
+    """Links whose bandwidths never change, so that each `TransferProgram` is solved alone only once."""
 
     def __init__(self, network: Network, engine: Engine, num_devices: int) -> None:
         super().__init__(network, engine, num_devices)
         self._network = network
         self._num_devices = num_devices
-        self._solved: dict[Program, tuple[float | None, np.ndarray, np.ndarray]] = {}  # the results of `solved`
-        self._counts: dict[Program, int] = {}  # how often each has been alone
+        self._solved: dict[TransferProgram, tuple[float | None, np.ndarray, np.ndarray]] = {}  # the results of `solved`
+        self._counts: dict[TransferProgram, int] = {}  # how often each has been alone
 
-    def solved(self, made: Program) -> tuple[float | None, np.ndarray, np.ndarray]:
+    def solved(self, made: TransferProgram) -> tuple[float | None, np.ndarray, np.ndarray]:
         """Return what the program `made` takes on idle links.
 
         Returns:
-            its seconds, or None if its ranks do not end together; the numbers of its links; and the fields of `Traffic`
-            for these, shape (4, links).
+            its seconds, or None if its ranks do not end together; the numbers of its links; and the fields of
+            `LinkTraffic` for these, shape (4, links).
         """
         if made not in self._solved:
             scratch_engine, scratch_links = self._idle
@@ -44,7 +44,7 @@ class SolvedLinks(Links):
             self._solved[made] = (max(ends_s) if end_together else None), used, carried[:, used]
         return self._solved[made]
 
-    def count(self, made: Program, times: int) -> None:
+    def count(self, made: TransferProgram, times: int) -> None:
         """Count further runs of a program on idle links, which `carried` adds to the traffic."""
         self._counts[made] = self._counts.get(made, 0) + times
 
@@ -57,7 +57,7 @@ class SolvedLinks(Links):
         return carried
 
     @override
-    def _lockstep_s(self, program: Program) -> float | None:
+    def _lockstep_s(self, program: TransferProgram) -> float | None:
         """Return the time without set-up. Any program whose ranks end together has one, and so skips the solver."""
         taken_s, _, _ = self.solved(program)
         return None if taken_s is None else taken_s - program.plan.setup_s
@@ -69,7 +69,7 @@ class SolvedLinks(Links):
         alone.ended(np.arange(alone.made.plan.num_ranks))
 
     @cached_property
-    def _idle(self) -> tuple[_Quiet, Links]:
+    def _idle(self) -> tuple[_Quiet, SharedLinks]:
         """A copy of the network with a clock of its own, on which programs are timed without disturbing the run."""
         quiet = _Quiet()
-        return quiet, Links(self._network, quiet, self._num_devices)  # type: ignore[arg-type]
+        return quiet, SharedLinks(self._network, quiet, self._num_devices)  # type: ignore[arg-type]

@@ -9,7 +9,7 @@ from collections.abc import Callable, Hashable
 
 from hardware.simulated.prediction.replay.dry_run import without_python_randomness
 from hardware.simulated.prediction.replay.kernel_ends import end_before
-from hardware.simulated.prediction.replay.player import Player
+from hardware.simulated.prediction.replay.player import Replayer
 from hardware.simulated.prediction.replay.tape import Tape
 
 _RECORDED = range(1, 3)  # the steps, counted from 0, that are recorded until one can be played
@@ -22,7 +22,7 @@ class ReplayedSteps:
         replays: whether steps are replayed. If not, all are run.
     """
 
-    def __init__(self, player: Player, replays: bool) -> None:
+    def __init__(self, player: Replayer, replays: bool) -> None:
         self._player = player
         self._replays = replays
         self.replayed = 0  # a number of steps

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from hardware.simulated.communication.values import RankCall
-from hardware.simulated.devices.streams import Stream
+from hardware.simulated.devices.streams import DeviceStream
 
 
 class NotRepeatable(Exception):
@@ -12,7 +12,7 @@ class NotRepeatable(Exception):
 
 
 @dataclass(frozen=True, eq=False)
-class Collective:
+class TapedCollective:
     """The arguments of a collective, with tensors that take no memory.
 
     Args:
@@ -27,8 +27,8 @@ class Collective:
 
 
 @dataclass(frozen=True, eq=False)
-class Message:
-    """The arguments of a send or a receive, with a tensor that takes no memory; `group` is that of `Collective`."""
+class TapedMessage:
+    """The arguments of a send or a receive, with a tensor that takes no memory; `group` is as in `TapedCollective`."""
 
     group: int
     arguments: tuple
@@ -37,54 +37,54 @@ class Message:
 class Charge(NamedTuple):
     """An operator. In all entries, the stream None stands for the one that is current when the tape is played."""
 
-    stream: Stream | None
+    stream: DeviceStream | None
     launch_s: float
     run_s: float
 
 
-class Start(NamedTuple):
+class StartCollective(NamedTuple):
     """The call of a collective."""
 
-    stream: Stream | None
-    collective: Collective
+    stream: DeviceStream | None
+    collective: TapedCollective
 
 
-class Post(NamedTuple):
+class PostMessage(NamedTuple):
     """The call of a send or a receive. Only the tape of a step has these."""
 
-    stream: Stream | None
-    message: Message
+    stream: DeviceStream | None
+    message: TapedMessage
 
 
 class Wait(NamedTuple):
     """A stream waits for a collective or a message."""
 
-    stream: Stream | None
-    collective: Collective | Message
+    stream: DeviceStream | None
+    collective: TapedCollective | TapedMessage
 
 
-class Record(NamedTuple):
+class RecordEvent(NamedTuple):
     """An event is recorded on a stream."""
 
-    stream: Stream | None
+    stream: DeviceStream | None
     event: object
 
 
 class Follow(NamedTuple):
     """A stream waits for an event."""
 
-    stream: Stream | None
+    stream: DeviceStream | None
     event: object
 
 
 class Pass(NamedTuple):
     """The tape of a pass is played. Only the tape of a step has these."""
 
-    stream: Stream | None
+    stream: DeviceStream | None
     tape: Tape
 
 
-Entry = Charge | Start | Post | Wait | Record | Follow | Pass
+Entry = Charge | StartCollective | PostMessage | Wait | RecordEvent | Follow | Pass
 
 
 @dataclass(eq=False)
@@ -108,7 +108,7 @@ class Tape:
         self.peak_bytes = max(self.peak_bytes, self.net_bytes)
 
 
-class Recording:
+class TapeRecording:
     """A tape that is being written.
 
     Args:
@@ -127,7 +127,7 @@ class Recording:
         self.is_dry_run = is_dry_run
         self.is_step = is_step
         self.made: dict[int, int] = {}
-        self.pending: set[Collective | Message] = set()
+        self.pending: set[TapedCollective | TapedMessage] = set()
         self.events: dict[object, object] = {}
         self.spoiled = ""
 
@@ -147,7 +147,7 @@ class Recording:
             return
         self.tape.hold(after_bytes - before_bytes)
 
-    def include(self, inner: Recording, net_bytes: int) -> None:
+    def include(self, inner: TapeRecording, net_bytes: int) -> None:
         """Append a recording that was made during this one, and whose work has kept this much memory."""
         self.tape.entries += inner.tape.entries
         self.events |= inner.events

@@ -24,7 +24,7 @@ from hardware.real.gpus import Gpus
 from hardware.real.timing import stopwatch
 from hardware.real.timing.breakdown import Ledger, break_down
 from hardware.real.timing.host_clock import HostClock
-from hardware.real.timing.meter import ASIDE, BLOCKED, NEVER, Meter
+from hardware.real.timing.meter import ASIDE, BLOCKED, NEVER, CommunicationMeter
 from hardware.real.timing.stopwatch import SettledStopwatch, StreamStopwatch
 from hardware.real.workers.fork_server import start_fork_server
 from harness.environment import install_torch
@@ -227,7 +227,7 @@ def test_a_stream_stopwatch_resolves_its_pending_events_during_the_run(monkeypat
 
 
 def test_a_wait_in_a_backward_thread_counts_as_the_workers_wait(monkeypatch):
-    meter, log = Meter(), metered_group.Log()
+    meter, log = CommunicationMeter(), metered_group.Log()
     places = [meter.start(log, 0) for _ in range(2)]
 
     def elsewhere(place):
@@ -246,7 +246,7 @@ def test_the_time_of_a_stream_is_split_into_compute_communication_and_idling():
     ledgers, start_s = [], time.perf_counter()
     for computing_s in (1.0, 3.0):
         device = Device()
-        meter = Meter(stream_stopwatch(device))
+        meter = CommunicationMeter(stream_stopwatch(device))
         log = meter.collectives.setdefault("0", metered_group.Log())
         device.compute(computing_s)
         place = meter.start(log, 8)

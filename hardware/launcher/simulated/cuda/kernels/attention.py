@@ -11,7 +11,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from hardware.launcher.simulated.cuda.kernels.formula import Attention
+from hardware.launcher.simulated.cuda.kernels.formula import AttentionInputs
 
 _ALIGNED = 32  # the memory-efficient kernel pads its log-sum-exp to a multiple of this number of queries
 _Results = tuple[Tensor | int | None, ...]
@@ -30,7 +30,7 @@ def _flash_forward(
     scale: float | None = None,
 ) -> _Results:  # fmt: skip
     seed = _draw_seed(query, dropout)
-    call = Attention(query, key, value, None, dropout, False, scale, int(seed)).within(-1, 0 if is_causal else -1)
+    call = AttentionInputs(query, key, value, None, dropout, False, scale, int(seed)).within(-1, 0 if is_causal else -1)
     return *call.forward(), None, None, query.size(2), key.size(2), seed.repeat(2), seed, query.new_empty(0)
 
 
@@ -39,7 +39,7 @@ def _flash_backward(
     scale: float | None = None,
 ) -> tuple[Tensor, ...]:  # fmt: skip
     dropout, is_causal, seeds, _ = rest[4:]
-    call = Attention(query, key, value, None, dropout, False, scale, int(seeds[0]) if dropout else 0)
+    call = AttentionInputs(query, key, value, None, dropout, False, scale, int(seeds[0]) if dropout else 0)
     return call.within(-1, 0 if is_causal else -1).backward(grad, output, sums)
 
 
@@ -48,7 +48,7 @@ def _efficient_forward(
     is_causal: bool = False, *, scale: float | None = None,
 ) -> tuple[Tensor, ...]:  # fmt: skip
     seed = _draw_seed(query, dropout)
-    output, sums = Attention(query, key, value, bias, dropout, is_causal, scale, int(seed)).forward()
+    output, sums = AttentionInputs(query, key, value, bias, dropout, is_causal, scale, int(seed)).forward()
     sums = torch.nn.functional.pad(sums, (0, -query.size(2) % _ALIGNED)) if keeps_sums else sums[..., :0]
     return output.transpose(1, 2).contiguous().transpose(1, 2), sums, seed, seed
 
@@ -58,7 +58,7 @@ def _efficient_backward(
     seed: Tensor, _: Tensor, dropout: float, needs_grad: Sequence[bool], is_causal: bool = False, *,
     scale: float | None = None,
 ) -> tuple[Tensor | None, ...]:  # fmt: skip
-    call = Attention(query, key, value, bias, dropout, is_causal, scale, int(seed) if dropout else 0)
+    call = AttentionInputs(query, key, value, bias, dropout, is_causal, scale, int(seed) if dropout else 0)
     return (*call.backward(grad, output, sums, needs_grad[3]), None)[:4]  # the fourth is the bias's gradient, or None
 
 
@@ -67,7 +67,7 @@ def _cudnn_forward(
     is_causal: bool = False, debug: bool = False, *, scale: float | None = None,
 ) -> _Results:  # fmt: skip
     seed = _draw_seed(query, dropout)
-    output, sums = Attention(query, key, value, bias, dropout, is_causal, scale, int(seed)).forward()
+    output, sums = AttentionInputs(query, key, value, bias, dropout, is_causal, scale, int(seed)).forward()
     return output, sums[..., None], None, None, query.size(2), key.size(2), seed, seed, None
 
 
@@ -76,14 +76,14 @@ def _cudnn_backward(
     bias: Tensor | None, *rest: *_Rest, scale: float | None = None,
 ) -> tuple[Tensor, ...]:  # fmt: skip
     dropout, is_causal = rest[4:]
-    call = Attention(query, key, value, bias, dropout, is_causal, scale, int(seed) if dropout else 0)
+    call = AttentionInputs(query, key, value, bias, dropout, is_causal, scale, int(seed) if dropout else 0)
     return call.backward(grad, output, sums)
 
 
 def _split_sequences(
     tensors: tuple, starts: tuple, dropout: float, is_causal: bool, seed: int, options: dict
 ) -> Iterator:
-    """Yield each sequence's slice of queries, slice of keys and `Attention`; tensors are (tokens, heads, features)."""
+    """Yield each sequence's slices of queries and of keys, and its inputs; tensors are (tokens, heads, features)."""
     unknown = [name for name in ("seqused_k", "alibi_slopes", "block_table") if options.get(name) is not None]
     if unknown or starts[0] is None:
         raise NotImplementedError(
@@ -97,7 +97,7 @@ def _split_sequences(
         if rows.start < rows.stop:
             parts = rows, columns, columns
             query, key, value = (_view_as_batch(tensor[part]) for tensor, part in zip(tensors, parts, strict=True))
-            call = Attention(query, key, value, None, dropout, False, options.get("scale"), seed + number)
+            call = AttentionInputs(query, key, value, None, dropout, False, options.get("scale"), seed + number)
             yield rows, columns, call.within(before, 0 if is_causal else after)
 
 

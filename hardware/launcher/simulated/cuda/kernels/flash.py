@@ -14,10 +14,10 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor
 
-from hardware.launcher.simulated.cuda.kernels.formula import Attention
+from hardware.launcher.simulated.cuda.kernels.formula import AttentionInputs
 
 
-class Options(NamedTuple):
+class AttentionOptions(NamedTuple):
     """The last arguments of all operators of attention.
 
     Args:
@@ -37,7 +37,7 @@ class Options(NamedTuple):
     slopes: Tensor | None
 
 
-_Flat = tuple[int, float | None, int, int, float, float, Tensor | None]  # `Options`, as an operator gets them
+_Flat = tuple[int, float | None, int, int, float, float, Tensor | None]  # `AttentionOptions`, as an operator gets them
 _OPTIONS = "int version, float? scale, int before, int after, float softcap, float dropout, Tensor? slopes"
 _GIVEN = "Tensor query, Tensor key, Tensor value, Tensor? starts, Tensor? key_starts, Tensor? key_lengths"
 _CACHE = "Tensor(a!) keys, Tensor(b!) values, Tensor? key, Tensor? value, Tensor? lengths, Tensor? pages"
@@ -57,10 +57,12 @@ def _put_heads_first(sequence: Tensor) -> Tensor:
     return sequence.transpose(0, 1)[None].float()
 
 
-def _make_call(query: Tensor, key: Tensor, value: Tensor, options: Options, number: int, seed: int) -> Attention:
-    """Return the `Attention` of the sequence with this `number`, whose tensors are (length, heads, features)."""
+def _make_call(
+    query: Tensor, key: Tensor, value: Tensor, options: AttentionOptions, number: int, seed: int
+) -> AttentionInputs:
+    """Return the `AttentionInputs` of the sequence with this `number`, whose tensors are (length, heads, features)."""
     tensors = _put_heads_first(query), _put_heads_first(key), _put_heads_first(value)
-    call = Attention(*tensors, None, options.dropout, False, options.scale, seed + number, options.softcap)
+    call = AttentionInputs(*tensors, None, options.dropout, False, options.scale, seed + number, options.softcap)
     call = call.within(options.before, options.after)
     if (slopes := options.slopes) is None:
         return call
@@ -78,7 +80,7 @@ def _count_blind_queries(num_queries: int, num_keys: int, after: int) -> int:
 
 def _split_sequences(
     query: Tensor, key: Tensor, value: Tensor, starts: Tensor | None, key_starts: Tensor | None,
-    key_lengths: Tensor | None, options: Options, seed: int,
+    key_lengths: Tensor | None, options: AttentionOptions, seed: int,
 ) -> Iterator[tuple]:  # fmt: skip
     """Yield the index of the queries, the index of the keys and the call of each sequence."""
     if starts is None:  # each of `bounds` is (the index in the batch, the range of queries, the range of keys)
@@ -103,7 +105,7 @@ def _allocate_results(query: Tensor, value: Tensor, version: int = 2) -> tuple[T
     return query.new_zeros(*query.shape[:-1], value.size(-1)), sums
 
 
-def _write_results(call: Attention, rows: tuple, output: Tensor, sums: Tensor) -> None:
+def _write_results(call: AttentionInputs, rows: tuple, output: Tensor, sums: Tensor) -> None:
     output[rows], sums.mT[rows] = (tensor[0].transpose(0, 1) for tensor in call.forward())
 
 
@@ -111,7 +113,7 @@ def _forward(
     query: Tensor, key: Tensor, value: Tensor, starts: Tensor | None, key_starts: Tensor | None,
     key_lengths: Tensor | None, *rest: *_Flat,
 ) -> tuple[Tensor, Tensor, Tensor]:  # fmt: skip
-    options = Options(*rest)
+    options = AttentionOptions(*rest)
     seed = torch.randint(2**62, (), device=query.device) if options.dropout else query.new_zeros((), dtype=torch.int64)
     output, sums = _allocate_results(query, value, options.version)
     for rows, _, call in _split_sequences(query, key, value, starts, key_starts, key_lengths, options, int(seed)):
@@ -133,7 +135,7 @@ def _backward(
 ) -> tuple[Tensor, ...]:  # fmt: skip
     grads = _allocate_grads(query, key, value)
     inputs = (query, key, value, starts, key_starts, key_lengths)
-    for rows, columns, call in _split_sequences(*inputs, Options(*rest), int(seed)):
+    for rows, columns, call in _split_sequences(*inputs, AttentionOptions(*rest), int(seed)):
         sequence_grads = call.backward(*(_put_heads_first(tensor[rows]) for tensor in (grad, output, sums.mT)))
         for whole, part, values in zip(grads, (rows, columns, columns), sequence_grads, strict=True):
             whole[part] = values[0].transpose(0, 1)
@@ -145,7 +147,7 @@ def _attend_to_cache(
     pages: Tensor | None, *rest: *_Flat,
 ) -> tuple[Tensor, Tensor]:  # fmt: skip
     """Append key and value to the cache, and attend to it. A row of `pages` lists the cache's pages of one sample."""
-    options = Options(*rest)
+    options = AttentionOptions(*rest)
     page_size = keys.size(1)
     num_new = 0 if key is None else key.size(1)
     output, sums = _allocate_results(query, values, options.version)

@@ -18,14 +18,14 @@ from hardware.launcher.simulated.cuda.kernels import flash
 from hardware.launcher.simulated.fake import values
 from hardware.launcher.simulated.timing.notes import note
 from hardware.simulated.costs.compute import Roofline
-from hardware.simulated.costs.counts.matmuls import Attention
+from hardware.simulated.costs.counts.matmuls import AttentionPass
 from harness.environment.torch_private import FakeTensor, _disable_current_modes
 
 _SECOND_VERSION = "flash"  # the name of FlashAttention-2 in hardware.compute.kernels
 
 
 def visible_pairs(num_queries: int, num_keys: int, before: int, after: int) -> int:
-    """Return the number of scores within one sequence's window; `flash.Options` explains `before` and `after`.
+    """Return the number of scores within one sequence's window; `AttentionOptions` explains `before` and `after`.
 
     >>> visible_pairs(4, 4, -1, -1), visible_pairs(4, 4, -1, 0), visible_pairs(4, 4, 1, 0), visible_pairs(1, 9, -1, 0)
     (16, 10, 7, 9)
@@ -60,7 +60,8 @@ def _time_computing_s(
     roofline: Roofline, query: Tensor, value: Tensor, sizes: Iterable[tuple[int, int]], args: tuple, is_backward: bool
 ) -> float:
     """Return the seconds in which a pass computes; `sizes` has the (queries, keys) of each sequence."""
-    options = flash.Options(*args[-len(flash.Options._fields) :])  # they are the last arguments of each operator
+    # The options are the last arguments of each operator.
+    options = flash.AttentionOptions(*args[-len(flash.AttentionOptions._fields) :])
     kernels = roofline.kernels
     counts = Counter(size for size in sizes if min(size) > 0)  # the number of sequences of each size, if not empty
     if not counts:
@@ -72,7 +73,9 @@ def _time_computing_s(
     longest_keys = max(keys for _, keys in counts)
     lengths = num_queries / counts.total(), longest_keys, pairs / num_queries  # queries, keys, visible keys per query
     heads = counts.total() * query.size(-2)  # all sequences are priced as one batch of sequences with these lengths
-    attention = Attention(heads, *lengths, key_size=query.size(-1), value_size=value.size(-1), is_backward=is_backward)
+    attention = AttentionPass(
+        heads, *lengths, key_size=query.size(-1), value_size=value.size(-1), is_backward=is_backward
+    )
     return roofline.attention_s(attention, roofline.reached(query.dtype, torch.ops.aten.mm))
 
 

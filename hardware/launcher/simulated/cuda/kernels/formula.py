@@ -15,7 +15,7 @@ _aten = torch.ops.aten
 
 
 @dataclass(frozen=True)
-class Attention:
+class AttentionInputs:
     """One call of attention. Tensors are (batch, heads, length, features), and key and value may have fewer heads.
 
     Args:
@@ -81,7 +81,7 @@ class Attention:
         grad_value = torch.empty_like(self.value).copy_(grad_value)
         return (grad_query, grad_key, grad_value, grad_bias) if for_bias else (grad_query, grad_key, grad_value)
 
-    def within(self, before: int, after: int) -> Attention:
+    def within(self, before: int, after: int) -> AttentionInputs:
         """Return the call with FlashAttention's window, in which a query sees only some keys before and after it.
 
         A limit of -1 means all keys. The last query is at the position of the last key.

@@ -21,9 +21,11 @@ def options(
     softcap: float,
     dropout: float = 0.0,
     slopes: Tensor | None = None,
-) -> flash.Options:
+) -> flash.AttentionOptions:
     """Convert the arguments of a flash_attn function to the options of our operators. A causal window ends at 0."""
-    return flash.Options(version, scale, int(window[0]), 0 if causal else int(window[1]), softcap, dropout, slopes)
+    return flash.AttentionOptions(
+        version, scale, int(window[0]), 0 if causal else int(window[1]), softcap, dropout, slopes
+    )
 
 
 def refuse_given(instead: str, **arguments: Any) -> None:
@@ -34,8 +36,8 @@ def refuse_given(instead: str, **arguments: Any) -> None:
 
 
 def attend(
-    tensors: Sequence[Tensor], chosen: flash.Options, starts: Tensor | None = None, key_starts: Tensor | None = None,
-    key_lengths: Tensor | None = None,
+    tensors: Sequence[Tensor], chosen: flash.AttentionOptions, starts: Tensor | None = None,
+    key_starts: Tensor | None = None, key_lengths: Tensor | None = None,
 ) -> tuple[Tensor, Tensor]:  # fmt: skip
     """Return the output and the log-sum-exp of attention. `starts` are the offsets of sequences, if they are packed."""
     query, key, value = tensors
@@ -46,7 +48,7 @@ def attend(
 
 def attend_to_cache(
     query: Tensor, keys: Tensor, values: Tensor, key: Tensor | None, value: Tensor | None, lengths: Tensor | int | None,
-    entries: Tensor | None, pages: Tensor | None, chosen: flash.Options,
+    entries: Tensor | None, pages: Tensor | None, chosen: flash.AttentionOptions,
 ) -> tuple[Tensor, Tensor]:  # fmt: skip
     """Append `key` and `value` to the cache `keys`, `values`. Return the output and log-sum-exp of attention over it.
 
@@ -94,7 +96,7 @@ def _check_integers(**tensors: Tensor | None) -> None:
 
 class _Function(torch.autograd.Function):
     @staticmethod
-    def forward(ctx: Any, *inputs: Tensor | flash.Options | None) -> tuple[Tensor, Tensor]:
+    def forward(ctx: Any, *inputs: Tensor | flash.AttentionOptions | None) -> tuple[Tensor, Tensor]:
         *tensors, ctx.options = inputs  # query, key, value, starts, key_starts, key_lengths; only three get gradients
         output, sums, seed = flash.FORWARD(*tensors, *ctx.options)
         ctx.save_for_backward(*tensors, output, sums, seed)

@@ -19,7 +19,7 @@ from triton.runtime.interpreter import InterpreterBuilder, TensorHandle
 from hardware.launcher.simulated.cuda.refusals import refused
 from hardware.launcher.simulated.cuda.triton_kernels import floats, libdevice
 from hardware.launcher.simulated.cuda.triton_kernels.floats import NARROW
-from hardware.launcher.simulated.cuda.triton_kernels.traffic import Region, Traffic
+from hardware.launcher.simulated.cuda.triton_kernels.traffic import LaunchTraffic, Region
 from hardware.launcher.simulated.fake import values
 from harness.environment.patching import patch
 
@@ -65,7 +65,7 @@ class Builder(InterpreterBuilder):
         super().__init__()
         self.options = replace(self.options, sanitize_overflow=False, supported_fp8_dtypes=("fp8e4nv", "fp8e5"))
         self.grid_idx: tuple[int, ...] | None = None
-        self.begin(Traffic(()))
+        self.begin(LaunchTraffic(()))
 
     def install(self) -> None:
         """Let the interpreter use this builder, permanently."""
@@ -74,7 +74,7 @@ class Builder(InterpreterBuilder):
         patch(interpreter, "_get_np_dtype", _get_held_dtype)
         patch(TensorHandle, "__post_init__", _round)  # so the result of every operation is rounded
 
-    def begin(self, traffic: Traffic) -> None:
+    def begin(self, traffic: LaunchTraffic) -> None:
         """Begin to count a launch."""
         self.traffic, self.flops, self.reads_integers = traffic, Counter[str](), False
         self._polled = 0  # a hash of the program and the address of the last access; 0 if it had several addresses

@@ -17,11 +17,11 @@ from triton.runtime import interpreter
 from triton.runtime.jit import TensorWrapper
 from triton.tools.tensor_descriptor import TensorDescriptor
 
-from hardware.launcher.simulated.cuda.metering import Costs
+from hardware.launcher.simulated.cuda.metering import ChargingMode
 from hardware.launcher.simulated.cuda.refusals import refused
 from hardware.launcher.simulated.cuda.triton_kernels import source
 from hardware.launcher.simulated.cuda.triton_kernels.builder import ELEMENTWISE, Builder
-from hardware.launcher.simulated.cuda.triton_kernels.traffic import Traffic
+from hardware.launcher.simulated.cuda.triton_kernels.traffic import LaunchTraffic
 from hardware.launcher.simulated.timing.notes import note
 from hardware.simulated.costs.compute import Roofline
 from harness.environment.torch_private import FakeTensor, _disable_current_modes
@@ -53,7 +53,7 @@ def call(function: Any, given: tuple, named: Mapping[str, Any]) -> Any:
     return source.rewritten(function.fn)(*given, **named)
 
 
-def launch(costs: Costs, kernel: Any, grid: Any, given: tuple, named: Mapping[str, Any]) -> None:
+def launch(costs: ChargingMode, kernel: Any, grid: Any, given: tuple, named: Mapping[str, Any]) -> None:
     """Run `kernel[grid](*given, **named)`, and charge its time to the simulated GPU."""
     for hook in kernel.pre_run_hooks:
         hook(*given, **named)
@@ -66,7 +66,7 @@ def launch(costs: Costs, kernel: Any, grid: Any, given: tuple, named: Mapping[st
     note(f"Triton's kernel {kernel.fn.__name__} was interpreted, and timed by its bytes and flops at full rates")
     if prod(sizes):
         with _disable_current_modes(), torch.device("cpu"), np.errstate(all="ignore"):
-            run_s = _run_programs(costs.roofline, kernel.fn, bound, sizes, Traffic(tensors))
+            run_s = _run_programs(costs.roofline, kernel.fn, bound, sizes, LaunchTraffic(tensors))
         costs.launch(run_s, tensors)
 
 
@@ -90,7 +90,7 @@ def _check_tensors(tensors: Sequence[torch.Tensor], takes_cpu: bool) -> None:
 
 
 def _run_programs(
-    roofline: Roofline, function: Any, bound: inspect.BoundArguments, sizes: tuple, traffic: Traffic
+    roofline: Roofline, function: Any, bound: inspect.BoundArguments, sizes: tuple, traffic: LaunchTraffic
 ) -> float:
     """Run all programs of a grid, or a sample if there are no values, and return the seconds of the whole launch."""
     key = None if traffic.has_values else (function, sizes, _make_key(tuple(bound.arguments.values()), traffic))
@@ -126,7 +126,7 @@ def _run_programs(
     return run_s
 
 
-def _make_key(argument: Any, traffic: Traffic) -> Any:
+def _make_key(argument: Any, traffic: LaunchTraffic) -> Any:
     """Return what the work of a launch may depend on. Floats, such as a learning rate, are taken not to change it."""
     if isinstance(argument, torch.Tensor):
         begin = argument.untyped_storage().data_ptr()

@@ -7,7 +7,7 @@ from typing import Any
 
 import torch
 
-from hardware.launcher.simulated.cuda.metering import Costs
+from hardware.launcher.simulated.cuda.metering import ChargingMode
 from hardware.launcher.simulated.cuda.refusals import refused
 from hardware.launcher.simulated.timing.notes import note
 from harness.environment.after_import import after_import
@@ -19,12 +19,12 @@ _SHARED_KIB = {(7, 0): 96, (7, 5): 64, (8, 0): 163, (9, 0): 227, (10, 0): 227}  
 _CLEARED_BYTES = 2**28  # what `do_bench` writes before each call, to clear the cache
 
 
-def install(costs: Costs) -> None:
+def install(costs: ChargingMode) -> None:
     """Change triton, permanently, as soon as it is imported."""
     after_import("triton", partial(_patch_triton, costs))
 
 
-def _patch_triton(costs: Costs, triton: Any) -> None:
+def _patch_triton(costs: ChargingMode, triton: Any) -> None:
     if not hasattr(triton, "JITFunction"):  # it is not the package, but a `triton.py` of the script's own
         return
 
@@ -87,7 +87,7 @@ def _report_equal_times(*arguments: Any, **kwargs: Any) -> list[float]:
 
 
 def _bench(
-    costs: Costs, summary: Callable, fn: Callable[[], object], warmup: float = 25, rep: float = 100,
+    costs: ChargingMode, summary: Callable, fn: Callable[[], object], warmup: float = 25, rep: float = 100,
     grad_to_none: Sequence[torch.Tensor] | None = None, quantiles: Sequence[float] | None = None,
     return_mode: str = "mean",
 ) -> float | list[float]:  # fmt: skip

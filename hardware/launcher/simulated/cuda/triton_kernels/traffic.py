@@ -45,7 +45,7 @@ class Region:
         return min(scale * self.read_bytes, distinct_bytes) + min(scale * self.written_bytes, distinct_bytes)
 
 
-class Traffic:
+class LaunchTraffic:
     """The memory of one launch.
 
     Attributes:

@@ -11,7 +11,7 @@ import torch.distributed as dist
 
 from hardware.real.timing import host_clock, stopwatch, thinning, waits
 from hardware.real.timing.breakdown import Ledger, break_down
-from hardware.real.timing.meter import ANYONE, Log, Meter
+from hardware.real.timing.meter import ANYONE, CommunicationMeter, Log
 from hardware.real.workers.messages import Arrived
 from hardware.real.world import world_store
 from hardware.real.world.member import StoreLine
@@ -48,7 +48,7 @@ def record_rank(host, rank, steps, unit_s):
     compute_s = random.exponential(unit_s, (steps, 2)) * np.linspace([1, 1], [1, 6], steps)
     compute_s[steps // 2, 0] += steps * unit_s  # as for a checkpoint
     host.now_s = START_S
-    meter = Meter()
+    meter = CommunicationMeter()
     log = meter.collectives["all"] = Log()
     clock = host_clock.HostClock(START_S)
     waited = waits.Waits()
@@ -89,7 +89,7 @@ def record_pushes(host, rank, steps):
     """Return the ledger of worker 0 or 1, which push in turn, or of their server, which waits for any push."""
     unit_s = 3e-5
     host.now_s = START_S
-    meter = Meter()
+    meter = CommunicationMeter()
     log = meter.messages
     for step, compute_s in enumerate(np.random.default_rng(0).exponential(3 * unit_s, steps).tolist()):
         sender = step % 2
@@ -118,7 +118,7 @@ def test_thinned_messages_still_tell_waiting_from_communication(monkeypatch, hos
 
 def test_an_operation_may_end_or_be_waited_for_after_many_others(monkeypatch, host):
     limit_rows(monkeypatch, 32)
-    meter = Meter()
+    meter = CommunicationMeter()
     log = meter.messages
     pending = meter.start(log, 1)
     done = []

@@ -43,20 +43,20 @@ def test_spinning_is_not_counted_as_work(monkeypatch):
         operation.finish()
 
     operation = Operation()
-    monkeypatch.setattr(progress.Progress, "_start_thread", lambda self: None)
+    monkeypatch.setattr(progress.ProgressEngine, "_start_thread", lambda self: None)
     monkeypatch.setattr(progress, "yield_core", compute)
     monkeypatch.setattr(progress, "SPIN_S", 100.0)
     monkeypatch.setattr("hardware.real.timing.cpu_time._spun.seconds", 0.0)
-    progress.Progress(progress.create_segment(1), 0, 1, has_own_core=lambda: True).wait(operation, 100.0)
+    progress.ProgressEngine(progress.create_segment(1), 0, 1, has_own_core=lambda: True).wait(operation, 100.0)
     assert read_cpu_time() <= time.thread_time() - 0.05
 
 
 @pytest.mark.linux("futexes")
 @pytest.mark.skipif(find_default_transport() == "gloo", reason="needs Linux on x86-64")
 def test_a_ring_reaches_the_progress_thread_after_a_wait_has_given_up(monkeypatch):
-    monkeypatch.setattr(progress.Progress, "_start_thread", lambda self: None)
-    rank = progress.Progress(progress.create_segment(1), 0, 1, has_own_core=lambda: False)
-    endless = progress.Collective(0, iter([lambda: [0]]), 100.0)
+    monkeypatch.setattr(progress.ProgressEngine, "_start_thread", lambda self: None)
+    rank = progress.ProgressEngine(progress.create_segment(1), 0, 1, has_own_core=lambda: False)
+    endless = progress.CollectiveOperation(0, iter([lambda: [0]]), 100.0)
     with rank.lock:
         rank.start_locked(endless)
     rank.wait(endless, 0.005)

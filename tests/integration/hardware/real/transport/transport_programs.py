@@ -23,7 +23,7 @@ from hardware.real.transport.board import SLOT_BYTES
 from hardware.real.transport.buffers import DTYPES
 from hardware.real.transport.mail import CAPACITY
 from hardware.real.transport.messages import OUTBOX_BYTES
-from hardware.real.transport.progress import Progress, create_segment
+from hardware.real.transport.progress import ProgressEngine, create_segment
 from hardware.real.workers.rendezvous import Rendezvous
 
 KINDS = ("all_reduce", "gather_list", "gather", "scatter_list", "scatter", "broadcast", "barrier", "ring", "all_to_all")
@@ -279,7 +279,8 @@ def memory_is_bounded_and_freed(rank, size):
 
 def run_rank(name, rank, size, rendezvous, numbers):
     torch.set_num_threads(1)
-    progress = Progress(SEGMENT, rank, size, has_own_core=lambda: rank == 0)  # one rank spins, and the others sleep
+    # One rank spins, and the others sleep.
+    progress = ProgressEngine(SEGMENT, rank, size, has_own_core=lambda: rank == 0)
     store = dist.FileStore(rendezvous.path, size)
     init_metered_group(store, rank, size, 200.0, torch.device("cpu"), "gloo", progress=progress)
     dist.barrier()

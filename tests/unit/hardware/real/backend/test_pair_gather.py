@@ -11,7 +11,7 @@ from patience import PATIENCE_S
 from torch.distributed.distributed_c10d import AllgatherOptions
 
 from hardware.real.backend import pair_gather
-from hardware.real.backend.libraries import Gloo
+from hardware.real.backend.libraries import GlooLibrary
 from hardware.real.backend.metered_group import GroupOptions
 
 pytestmark = pytest.mark.linux("a second loopback address")
@@ -25,7 +25,7 @@ def on_both(work):
 def connect_hosts():
     store = dist.HashStore()
     timeout = timedelta(seconds=PATIENCE_S)
-    return on_both(lambda rank: Gloo(GroupOptions(store, rank, 2, "pair", timeout), timeout, "127.0.0.2"))
+    return on_both(lambda rank: GlooLibrary(GroupOptions(store, rank, 2, "pair", timeout), timeout, "127.0.0.2"))
 
 
 def make_options(is_async):

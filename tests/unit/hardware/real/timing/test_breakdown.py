@@ -15,7 +15,7 @@ from hardware.real.control.counters import LocalCounters, SharedCounters
 from hardware.real.cores.segment import Segment
 from hardware.real.timing.breakdown import Ledger, break_down, shares_of
 from hardware.real.timing.host_clock import HostClock, RunClock
-from hardware.real.timing.meter import ANYONE, ASIDE, NEVER, STALLS, Meter
+from hardware.real.timing.meter import ANYONE, ASIDE, NEVER, STALLS, CommunicationMeter
 from hardware.real.workers.parcel import Parcel
 from harness.core.contract.counters import COUNTERS
 from harness.core.contract.observation import Observation
@@ -107,7 +107,7 @@ def test_background_communication_delays_no_worker():
 
 def with_routes(messages, calls, senders=(), stalls=()):
     """Return a ledger whose messages are these calls (name, tag, source, target), with the senders that were heard."""
-    meter = Meter()
+    meter = CommunicationMeter()
     places = [meter.start(meter.messages, 0, (name, 8, "0", *route)) for name, *route in calls]
     for place, sender in zip(places, senders, strict=False):
         meter.hear(place, sender)
@@ -214,7 +214,7 @@ class SlowArray(array):
 
 
 def test_the_meter_loses_no_operation_of_concurrent_threads():
-    meter = Meter()
+    meter = CommunicationMeter()
     meter.messages.times = SlowArray("d")
     with ThreadPoolExecutor(4) as threads:
         places = list(threads.map(lambda _: meter.start(meter.messages, 3), range(100)))
@@ -223,7 +223,7 @@ def test_the_meter_loses_no_operation_of_concurrent_threads():
 
 
 def test_a_cleared_meter_has_no_records_and_no_bytes():
-    meter = Meter()
+    meter = CommunicationMeter()
     meter.finish(meter.messages, meter.start(meter.messages, 3), 0.0)
     meter.clear()
     assert (meter.messages.table().shape, meter.sent_bytes) == ((0, 4), 0)

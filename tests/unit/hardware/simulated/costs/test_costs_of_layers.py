@@ -11,7 +11,7 @@ from simulated_ranks import execute
 from torch import nn
 
 from hardware.simulated.costs.compute import Roofline
-from hardware.simulated.costs.metering import Meter
+from hardware.simulated.costs.metering import OperatorMeter
 from harness.terminal.guesses import describe_unpriced_operators
 
 FLOPS_PER_S = 1e9
@@ -40,7 +40,7 @@ def price_call(device: Roofline, call: Callable[[], object]) -> tuple[float, Cou
     def charge(launch_s: float, run_s: float) -> None:  # the meter calls this for each operator
         charges_s.append(launch_s + run_s)
 
-    meter = Meter(device, charge, read=lambda: None, free=lambda: False, made=None)
+    meter = OperatorMeter(device, charge, read=lambda: None, free=lambda: False, made=None)
     with meter:
         call()
     return sum(charges_s), meter.unpriced

@@ -13,7 +13,7 @@ from composed import config, execution
 
 from hardware.simulated.costs.compute import Roofline
 from hardware.simulated.costs.repeats import mode, native
-from hardware.simulated.costs.repeats.mode import Repeats
+from hardware.simulated.costs.repeats.mode import KnownPrices
 from harness.environment.torch_versions import is_tried
 from harness.settings.build import build
 
@@ -56,7 +56,7 @@ def metered(work, compute, repeats):
 @pytest.mark.parametrize("work", WORKS)
 def test_cached_prices_give_the_meters_charges_and_values_when_the_work_changes(work, device):
     compute = DEVICES[device]()
-    assert metered(work, compute, Repeats([compute])) == metered(work, compute, Repeats())
+    assert metered(work, compute, KnownPrices([compute])) == metered(work, compute, KnownPrices())
 
 
 def adding():
@@ -73,7 +73,7 @@ def priced(monkeypatch):
 
 
 def test_meters_of_one_run_price_an_operator_signature_once_and_charge_every_call(priced):
-    repeats = Repeats([CORE])
+    repeats = KnownPrices([CORE])
     metered(adding, CORE, repeats)
     assert 1 <= priced.count("aten.add.Tensor") <= 2  # the first call of a process only makes the operator known
     priced.clear()
@@ -82,13 +82,13 @@ def test_meters_of_one_run_price_an_operator_signature_once_and_charge_every_cal
 
 def test_kinds_of_devices_do_not_share_prices():
     slower = replace(CORE, memory_bytes_per_s=1e3)
-    repeats = Repeats([CORE, slower])
-    assert metered(adding, CORE, repeats) != metered(adding, slower, repeats) == metered(adding, slower, Repeats())
+    repeats = KnownPrices([CORE, slower])
+    assert metered(adding, CORE, repeats) != metered(adding, slower, repeats) == metered(adding, slower, KnownPrices())
 
 
 def test_evicted_prices_are_computed_again(monkeypatch):
     monkeypatch.setattr(mode, "KEPT_PRICES", 3)
-    assert metered(WORKS[0], CORE, Repeats([CORE])) == metered(WORKS[0], CORE, Repeats())
+    assert metered(WORKS[0], CORE, KnownPrices([CORE])) == metered(WORKS[0], CORE, KnownPrices())
 
 
 def test_a_subclass_of_roofline_prices_every_call():
@@ -97,7 +97,7 @@ def test_a_subclass_of_roofline_prices_every_call():
             return float(output.sum())
 
     compute = ByValue("none", False, {}, 1.0, 0.0, None)
-    events, results, _ = metered(adding, compute, Repeats([compute]))
+    events, results, _ = metered(adding, compute, KnownPrices([compute]))
     assert [run_s for _, run_s in events[1::2]] == results
 
 
@@ -108,7 +108,7 @@ def test_an_error_while_charging_reaches_the_caller_and_the_operator_has_run_onc
             raise error(charged)
 
     calls, total = itertools.count(1), torch.zeros(())
-    with Repeats([CORE]).of(CORE, CORE.watch(charge, int, bool)):
+    with KnownPrices([CORE]).of(CORE, CORE.watch(charge, int, bool)):
         with pytest.raises(error, match="5"):
             while True:
                 total.add_(1)
@@ -128,7 +128,7 @@ def test_the_operator_meter_works_without_its_compiled_library(monkeypatch, tmp_
     monkeypatch.setenv("NUMBA_CACHE_DIR", str(tmp_path))
     monkeypatch.setattr(mode, "native", native.native.__wrapped__)
     for _ in range(2):
-        assert len(metered(adding, CORE, Repeats([CORE]))[0]) == 2 * STEPS
+        assert len(metered(adding, CORE, KnownPrices([CORE]))[0]) == 2 * STEPS
     assert len(log.read_text()) == tries
 
 
