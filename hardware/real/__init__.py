@@ -16,7 +16,7 @@ gets a `Place`, the backend of its `Worker`, which has the rank's clock and its 
 counters, locks and barriers, is kept in one of three ways:
 
     a rank is             its Place      the run is led by              shared state lies in
-    a thread              ThreadPlace    `_Run` in threads.py           that object
+    a thread              ThreadPlace    `_ThreadedRun` in threads.py   that object
     a process of ours     ProcessPlace   `_Parent` in workers/          shared memory, and barriers in the parent
     a launcher's process  WorldPlace     `_Leader` on rank 0 in world/  a TCP store
 

@@ -28,7 +28,7 @@ from harness.kernels.lanes import APART, LANE, START_NS, STOP, TICKETS
 from harness.kernels.merge import check_mergeable
 from harness.kernels.stretch import compile_advance
 lazy from hardware.real.thread_place import ThreadPlace
-lazy from hardware.real.threads import _Run
+lazy from hardware.real.threads import _ThreadedRun
 
 STRETCH_S = 0.25  # the queues have chunks for at most this long, so that the progress bar moves
 NEVER = 2**62  # a number of samples that no stretch reaches
@@ -43,7 +43,7 @@ class Stretches:
         stop_s: the host time at which the last stretch ended; 0 before the first.
     """
 
-    def __init__(self, run: _Run) -> None:
+    def __init__(self, run: _ThreadedRun) -> None:
         num_workers = run.crew.num_workers
         self._run = run
         self.stop_s = 0.0

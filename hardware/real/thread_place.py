@@ -25,7 +25,7 @@ from harness.core.contract.rows import Rows
 from harness.core.serialization.spool import hold_or_spool
 from harness.kernels.access import Access
 from harness.kernels.base import Kernel, Model
-lazy from hardware.real.threads import _Run
+lazy from hardware.real.threads import _ThreadedRun
 
 
 @dataclass(frozen=True)
@@ -42,7 +42,7 @@ class ThreadPlace(HostPlace):
 
     runs_jobs = True  # it can run a whole loop over chunks in compiled code; see `run_job`
 
-    def __init__(self, rank: int, run: _Run) -> None:
+    def __init__(self, rank: int, run: _ThreadedRun) -> None:
         self.rank = rank
         self.num_workers = run.crew.num_workers
         self.node = run.crew.nodes[rank]

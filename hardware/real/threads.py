@@ -53,7 +53,7 @@ def run_in_threads(crew: Crew, program: Program, progress: Callable[[int], None]
     interruptible(program.warm_up)
     interruptible(compile_advance)
     torch_threads = torch.get_num_threads()
-    run = _Run(crew, program, Monitor.of(progress))
+    run = _ThreadedRun(crew, program, Monitor.of(progress))
     wait_s = PROGRESS_S
     token = GENERATORS_LOCK.set(run.generators_lock)  # this thread may evaluate before all workers have paused
     try:
@@ -77,7 +77,7 @@ class _Stopped(BaseException):
     """Raised in a worker once another one has failed, or the user has interrupted the run."""
 
 
-class _Run:
+class _ThreadedRun:
     """The threads of one run, and their shared state."""
 
     def __init__(self, crew: Crew, program: Program, monitor: Monitor) -> None:

@@ -26,12 +26,12 @@ def all_to_all_attention(group: dist.ProcessGroup, call: AttentionCall) -> Tenso
     call = call.prepared()
     size = group.size()
     inputs = call.query, call.key, call.value
-    query, key, value = (_Exchange.apply(_repeat_heads(tensor, size), group, _HEADS, _POSITIONS) for tensor in inputs)
+    query, key, value = (_SwapSplit.apply(_repeat_heads(tensor, size), group, _HEADS, _POSITIONS) for tensor in inputs)
     mask = call.attn_mask
     if mask is not None and mask.shape[_HEADS] > 1:  # each head has its own mask
         mask = mask.chunk(size, _HEADS)[group.rank()]
     output = call._replace(query=query, key=key, value=value, attn_mask=mask, enable_gqa=True).run()
-    return _Exchange.apply(output, group, _POSITIONS, _HEADS)
+    return _SwapSplit.apply(output, group, _POSITIONS, _HEADS)
 
 
 def _repeat_heads(tensor: Tensor, size: int) -> Tensor:
@@ -56,7 +56,7 @@ def _exchange(tensor: Tensor, group: dist.ProcessGroup, cut: int, joined: int) -
     return concatenated.transpose(_HEADS, _POSITIONS)
 
 
-class _Exchange(torch.autograd.Function):
+class _SwapSplit(torch.autograd.Function):
     @staticmethod
     @override
     def forward(ctx: Any, tensor: Tensor, group: dist.ProcessGroup, cut: int, joined: int) -> Tensor:

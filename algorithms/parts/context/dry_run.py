@@ -44,7 +44,7 @@ def find_sizes(problem: Problem, chunks: Chunks) -> AttentionSizes | None:
     names = context_plan(problem).blocks
     draws = trace_of(problem).draws
     with suppress(torch.OutOfMemoryError), dry_run_model(problem, needs_values=True) as model, torch.no_grad():
-        dry_run = _DryRun(names, chunks)
+        dry_run = _SplitDryRun(names, chunks)
         for name in draws:  # dropout masks would differ between the two passes
             model.get_submodule(name).training = False
         for name in names:
@@ -54,13 +54,13 @@ def find_sizes(problem: Problem, chunks: Chunks) -> AttentionSizes | None:
                 # zero-initialised weights would hide what their layer does after training begins
                 if parameter.is_floating_point() and not parameter.any():
                     parameter.data = 0.1 * torch.randn_like(parameter)
-        if problem.loss(model, first_samples(problem)).isnan():  # a NaN stand-in of `_DryRun` has reached the loss
+        if problem.loss(model, first_samples(problem)).isnan():  # a NaN stand-in of `_SplitDryRun` has reached the loss
             refuse_context(f"the outputs of blocks before {names[-1]} to be used by the next block alone")
         return AttentionSizes(dry_run.length, frozenset(dry_run.heads))
     return None
 
 
-class _DryRun:
+class _SplitDryRun:
     """Runs each block unsplit and split. The model gets NaN between blocks, to expose other uses of their outputs."""
 
     def __init__(self, names: Sequence[str], chunks: Chunks) -> None:

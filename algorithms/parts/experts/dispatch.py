@@ -52,7 +52,8 @@ def through_split_experts(
     """Return the weighted sum of each token's expert outputs, shape (tokens, width). Other ranks hold some experts."""
     group = route.sharing
     if group is None:
-        return _Pass(module, route, *chosen.shape).run_hops(route.hops, route.load.experts, tokens, chosen, weights)
+        call = _ExpertCall(module, route, *chosen.shape)
+        return call.run_hops(route.hops, route.load.experts, tokens, chosen, weights)
     count = len(tokens)
     # All workers of the group have the same tokens, so each one sends an equal part of them.
     missing = (0, 0, 0, -len(tokens) % group.size)  # the argument of `pad`: rows to append, so that the parts are equal
@@ -64,7 +65,7 @@ def through_split_experts(
     return group.join_positions(through_split_experts(module, route._replace(sharing=None), *local)[None])[0, :count]
 
 
-class _Pass(NamedTuple):
+class _ExpertCall(NamedTuple):
     """One call of an expert layer, with the number of this worker's tokens and of the experts that each one chooses."""
 
     module: Any

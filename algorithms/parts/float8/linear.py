@@ -68,7 +68,7 @@ class Float8Weight:
 
     def column(self, group: TensorGroup, x: Tensor) -> Tensor:
         """Compute `column_parallel_linear` in float8."""
-        return self._add_bias(_Call(self, self.last.of(self.recipe, x, group, id(self))).output())
+        return self._add_bias(_LayerCall(self, self.last.of(self.recipe, x, group, id(self))).output())
 
     def row(self, group: TensorGroup, x: Tensor) -> Tensor:
         """Compute `row_parallel_linear` in float8."""
@@ -76,17 +76,17 @@ class Float8Weight:
         if not group.sequence_parallel:
             return self._add_bias(group.leave(self.times(x)))
         exchange = OperandExchange(self.recipe, group, (len(x), x.shape[1] // group.size, *x.shape[2:]))
-        return self._add_bias(_Call(self, Input(self.recipe, x, None), exchange=exchange).output())
+        return self._add_bias(_LayerCall(self, Input(self.recipe, x, None), exchange=exchange).output())
 
     def times(self, x: Tensor, ends: Tensor | None = None) -> Tensor:
         """Return the matmul of an input with this weight. For experts, `ends` has the end offset of each one's rows."""
-        return _Call(self, self.last.of(self.recipe, x, None, id(self)), ends).output()
+        return _LayerCall(self, self.last.of(self.recipe, x, None, id(self)), ends).output()
 
     def _add_bias(self, y: Tensor) -> Tensor:
         return y if self.module.bias is None else y + self.module.bias.to(y.dtype)
 
 
-class _Call:
+class _LayerCall:
     """One call of a float8 layer. It lives until the backward pass, so it drops its activations in `output`.
 
     Args:

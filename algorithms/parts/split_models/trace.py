@@ -88,7 +88,7 @@ def trace_of(problem: Problem) -> ForwardTrace:
 
 def record_trace(problem: Problem, model: nn.Module) -> ForwardTrace:
     """Return the trace of the loss of a dry run's model."""
-    recorder = _Recorder(model)
+    recorder = _Tracer(model)
     traced = copy.copy(problem)
     samples = first_samples(problem)
     vars(traced)["gather"] = partial(recorder.gather, problem.gather)  # tells the recorder when a batch is being read
@@ -138,7 +138,7 @@ class _ValueReads(TorchFunctionMode):
         return func(*args, **(kwargs or {}))
 
 
-class _Recorder(DispatchMode):
+class _Tracer(DispatchMode):
     """Fills a trace from module hooks and operators.
 
     The hooks `enter` and `leave` keep the stack of running modules, and each event is recorded under that stack. A draw

@@ -15,7 +15,7 @@ features). No collective then needs a copy.
 
 The backward pass of column-parallel layers runs four autograd nodes in turn. `_Column` computes the gradient of the
 input, and starts to gather a sharded input again. `_Begin` starts to sum that gradient over the ranks. While the sum is
-in flight, `_WeightGradient` computes the gradient of the weight. `_Wait` then waits for the sum.
+in flight, `_WeightGradient` computes the gradient of the weight. `_WaitForReduction` then waits for the sum.
 """
 
 # C: pieces, T: ranks, P: positions of one piece on one rank, F: features
@@ -99,7 +99,7 @@ class OverlappingGroup(TensorGroup):
         shared = _InFlight(self)
         if self.sequence_parallel:
             shard = self._cut_shard(shard)
-        waited = _Wait.apply(shard, shared)
+        waited = _WaitForReduction.apply(shard, shared)
         inside = _Begin.apply(waited, shared)
         run_after(waited, inside, 2)
         return inside, shard.detach(), shared
@@ -152,7 +152,7 @@ class _InFlight:
         return self.regathered
 
 
-class _Wait(torch.autograd.Function):
+class _WaitForReduction(torch.autograd.Function):
     """In the backward pass, waits for the reduction that `_Begin` has started."""
 
     @staticmethod

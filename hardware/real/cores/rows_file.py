@@ -28,7 +28,7 @@ class RowsFile:
     def write(self, slot: int, content: Any) -> None:
         """Replace the content of a slot."""
         stream = io.BytesIO()
-        packer = _Packer(stream, self._descriptor, slot * SLOT_BYTES + _HEADER.size)
+        packer = _StridedPickler(stream, self._descriptor, slot * SLOT_BYTES + _HEADER.size)
         packer.dump(content)
         _write(self._descriptor, stream.getbuffer(), packer.offset)
         os.pwrite(self._descriptor, _HEADER.pack(packer.offset, stream.tell()), slot * SLOT_BYTES)
@@ -43,7 +43,7 @@ class RowsFile:
         os.close(self._descriptor)
 
 
-class _Packer(pickle.Pickler):
+class _StridedPickler(pickle.Pickler):
     """Writes the bytes of tensors outside of the pickle. It keeps strides, since torch chooses kernels by them."""
 
     def __init__(self, stream: io.BytesIO, descriptor: int, offset: int) -> None:

@@ -34,7 +34,7 @@ LIBRARIES = ("twinclock", "torch", "numpy", "scipy", "sklearn", "pandas", "numba
 SERVER: Any = forkserver.ForkServer()
 
 
-class _Process(context.ForkServerProcess):
+class _ForkedProcess(context.ForkServerProcess):
     """A process that `SERVER` forks."""
 
     def start(self) -> None:
@@ -43,7 +43,7 @@ class _Process(context.ForkServerProcess):
 
 
 class _Context(context.ForkServerContext):
-    Process = _Process
+    Process = _ForkedProcess
 
 
 def start_fork_server(modules: Sequence[str]) -> Any:

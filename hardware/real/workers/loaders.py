@@ -59,14 +59,14 @@ def loading(program: Program, place: RankPlace) -> Iterator[None]:
         yield
         return
     problem = program.problem.for_loaders()
-    processes = list[_Process]()
+    processes = list[_LoaderProcess]()
     pins = settings.pin_memory and place.device.type == "cuda"
     # One thread copies the loaders' rows to pinned memory as they arrive.
     pinning = ThreadPoolExecutor(1, "pin_memory", torch.cuda.set_device, initargs=(place.device,)) if pins else None
     try:
         for number in range(settings.num_workers if program.division is None else program.division.loaders):
             name = f"loader {number} of {program.name_of(place.rank, num_ranks)}"
-            processes.append(_Process(name, number, problem, program, place))
+            processes.append(_LoaderProcess(name, number, problem, program, place))
         place.loaders = _Loaders(processes, pinning)
         place.loader_pids = [process.pid for process in processes]
         yield
@@ -81,7 +81,7 @@ def loading(program: Program, place: RankPlace) -> Iterator[None]:
             process.close()
 
 
-class _Process:
+class _LoaderProcess:
     """A worker's side of one loader process."""
 
     def __init__(self, name: str, number: int, problem: Problem, program: Program, place: RankPlace) -> None:
@@ -185,10 +185,10 @@ class _Process:
         return f"{self._name} {how}: see what it printed, or set loader.num_workers=0 to read in the worker"
 
 
-class _Request:
+class _RowRequest:
     """A pending request for rows. The `pinning` thread, if there is one, takes the rows as soon as they arrive."""
 
-    def __init__(self, process: _Process, number: int, slot: int, pinning: ThreadPoolExecutor | None) -> None:
+    def __init__(self, process: _LoaderProcess, number: int, slot: int, pinning: ThreadPoolExecutor | None) -> None:
         self._process = process
         self._number = number
         self._slot = slot
@@ -208,7 +208,7 @@ class _Request:
 class _Loaders:
     """Loader processes that get requests in turn."""
 
-    def __init__(self, processes: list[_Process], pinning: ThreadPoolExecutor | None) -> None:
+    def __init__(self, processes: list[_LoaderProcess], pinning: ThreadPoolExecutor | None) -> None:
         self._processes = processes
         self._turns = cycle(processes)
         self._pinning = pinning
@@ -217,9 +217,9 @@ class _Loaders:
         for process in self._processes:
             process.wait(number=0)  # the answer before the first request
 
-    def request(self, indices: torch.Tensor, stream: RandomStream | None) -> _Request:
+    def request(self, indices: torch.Tensor, stream: RandomStream | None) -> _RowRequest:
         process = next(self._turns)
-        return _Request(process, *process.ask(indices.numpy(), stream), self._pinning)
+        return _RowRequest(process, *process.ask(indices.numpy(), stream), self._pinning)
 
     def read_parts(self, ahead: int) -> list[_LoadedPart]:
         return [_LoadedPart(process, ahead) for process in self._processes]
@@ -228,7 +228,7 @@ class _Loaders:
 class _LoadedPart:
     """A worker's side of the `Part` of a stream that a loader reads. It requests `ahead` chunks in advance."""
 
-    def __init__(self, process: _Process, ahead: int) -> None:
+    def __init__(self, process: _LoaderProcess, ahead: int) -> None:
         self._process = process
         self._ahead = ahead
         self._pending: deque[tuple[int, int]] = deque()  # the number and the slot of each open request for a chunk
@@ -243,9 +243,9 @@ class _LoadedPart:
         if self._resuming is not None:  # a dataset that has no state resumes by reading again, which may take long
             number, slot = self._resuming
             self._process.wait(number, is_limited=False)
-            _Request(self._process, number, slot, pinning=None).rows()  # frees the slot, and raises any error
+            _RowRequest(self._process, number, slot, pinning=None).rows()  # frees the slot, and raises any error
             self._resuming = None
-        return _Request(self._process, *self._pending.popleft(), pinning=None).rows()
+        return _RowRequest(self._process, *self._pending.popleft(), pinning=None).rows()
 
 
 def _choose_cpus(place: RankPlace) -> set[int]:

@@ -22,7 +22,7 @@ class Parcel:
         self._data = Segment()
         self._spans: list[tuple[int, int]] = []  # the offset and the length of each buffer in `_data`
         stream = io.BytesIO()
-        _Packer(stream, protocol=5, buffer_callback=self._put).dump(content)
+        _OutOfBandPickler(stream, protocol=5, buffer_callback=self._put).dump(content)
         self._pickle = stream.getvalue()
         self._random_modules = list(random_modules)  # the modules that drew random numbers when they were imported
 
@@ -47,7 +47,7 @@ class Parcel:
         return False
 
 
-class _Packer(pickle.Pickler):
+class _OutOfBandPickler(pickle.Pickler):
     """Pickles plain CPU tensors as arrays of bytes, which go out of band."""
 
     def reducer_override(self, content: object) -> Any:

@@ -40,7 +40,7 @@ class Pace:
         self._from_s = self._run_times_s = [time_s for time_s, _ in changes]  # `schedule_slowdowns` shifts `_from_s`
         self._factors = [1.0] + [further for _, further in changes]  # before the first change, and after each
         draw = drawn(jitter)
-        self._jitter = None if draw is None else _Factors(draw, np.random.default_rng(seed))
+        self._jitter = None if draw is None else _RandomFactors(draw, np.random.default_rng(seed))
         self.is_even = factor == 1.0 and not changes and draw is None
 
     def schedule_slowdowns(self, origin_s: float) -> None:
@@ -73,7 +73,7 @@ class Pace:
         return self._factor * jitter * self._factors[bisect_right(self._from_s, at_s)]
 
 
-class _Factors:
+class _RandomFactors:
     """Random factors, drawn in blocks."""
 
     def __init__(self, draw: Callable[[np.random.Generator, int], np.ndarray], generator: np.random.Generator) -> None:

@@ -61,7 +61,7 @@ START = "begin_setup end_setup skip_setup"
 CHARGING = ("charge", "pay", "work", "copy")  # these calls charge the device by themselves, also in a play
 
 
-class _Thread(threading.local):
+class _CurrentWriter(threading.local):
     writer: Writer | None = None
 
 
@@ -71,7 +71,7 @@ class TapeRecorder(Follower):
     def __init__(self) -> None:
         self.tape = RunTape()
         self._distinct = DistinctRequests(self.tape)
-        self._thread = _Thread()
+        self._thread = _CurrentWriter()
 
     @override
     def begin(self, simulation: Simulation) -> None:
@@ -178,7 +178,7 @@ class TapeRecorder(Follower):
         if writer is None:
             return block
         writer.num_exchanges += 1
-        return _Wait(self._get_writer, writer.num_exchanges - 1, part, block)
+        return _ExchangeWait(self._get_writer, writer.num_exchanges - 1, part, block)
 
     def _spoil(self, writer: Writer, method: Any, *arguments: Any, **options: Any) -> Any:
         self.tape.spoil(f"a rank calls `{method.__qualname__}`, which a tape cannot hold")
@@ -235,7 +235,7 @@ class TapeRecorder(Follower):
 
 
 @dataclass(frozen=True)
-class _Wait:
+class _ExchangeWait:
     """Waits for an exchange, which has this number among those of its rank."""
 
     get_writer: Callable[[], Writer | None]

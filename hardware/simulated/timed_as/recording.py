@@ -25,7 +25,7 @@ from harness.errors import UserError
 _WITH_BUBBLES = (*PASSES, "step")
 
 
-class _Call(NamedTuple):
+class _MarkedCall(NamedTuple):
     begin: Signal
     end: Signal
     sent_bytes: int
@@ -38,7 +38,7 @@ class _Rank:
         self.place = place
         self._sent_bytes = sent_bytes
         self.is_working = False
-        self.calls = defaultdict[str, list[_Call]](list)  # by the name of a piece of work
+        self.calls = defaultdict[str, list[_MarkedCall]](list)  # by the name of a piece of work
         self.sizes = defaultdict[Site, list[Size]](list)  # this and `steps` are described in `RankProfile`
         self.steps = defaultdict[Site, list[int]](list)
         self._sites = CallSites()
@@ -72,7 +72,7 @@ class _Rank:
         name, begin, before_bytes = self._piece
         self.is_working = False
         sent_bytes = self._sent_bytes[self.place.rank] - before_bytes
-        self.calls[name].append(_Call(begin, self.place.timelines.mark(), sent_bytes))
+        self.calls[name].append(_MarkedCall(begin, self.place.timelines.mark(), sent_bytes))
 
     def cost(self, name: str) -> Cost:
         """Return the cost of the shortest call, which was disturbed least. Skip the first, which allocates memory."""

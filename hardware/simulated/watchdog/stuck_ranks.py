@@ -45,7 +45,7 @@ _FIX = "release locks before anything that takes virtual time, or use worker.loc
 
 
 @dataclass
-class _Wait:
+class _Stall:
     """A period in which the same rank has been the running one, and the engine has processed no event.
 
     Args:
@@ -78,7 +78,7 @@ class Watchdog:
         self._pause = pause
         self._monitor = monitor
         self._main_id = threading.get_native_id()
-        self._wait: _Wait | None = None
+        self._wait: _Stall | None = None
         self.finding = ""
 
     @contextmanager
@@ -125,7 +125,7 @@ class Watchdog:
             waits = f"{wait.activity.name} has stood for {DOUBT_TICKS * TICK_S:g} s{self._describe_wait(wait, stacks)}"
             self._monitor.show_note(f"{waits}; if a suspended rank holds the lock, stop the run and {_FIX}")
 
-    def _follow_wait(self) -> _Wait | None:
+    def _follow_wait(self) -> _Stall | None:
         """Return the record of the running rank, if it has hardly computed since the last check.
 
         The stack of a rank that computes is never read, since its frames would keep tensors alive that it has freed.
@@ -138,14 +138,14 @@ class Watchdog:
         wait = self._wait
         is_same = wait is not None and (wait.activity, wait.events) == (activity, engine.events)
         if wait is None or not is_same or state.busy_ticks > wait.state.busy_ticks + 1:  # over 10 ms of processor time
-            self._wait = _Wait(activity, engine.events, state)
+            self._wait = _Stall(activity, engine.events, state)
             return None
         if state.call == "running" or activity.finished or activity in engine.stuck:
             return None
         wait.state = state
         return wait
 
-    def _count_hopeless(self, wait: _Wait, stacks: dict[int, FrameType], own_ids: set[int]) -> None:
+    def _count_hopeless(self, wait: _Stall, stacks: dict[int, FrameType], own_ids: set[int]) -> None:
         """Count this check if no thread can end the rank's wait, and start again if one can or the rank has run."""
         frame = stacks.get(wait.activity.thread_id)
         state = wait.state
@@ -173,7 +173,7 @@ class Watchdog:
             return is_taking_lock(waiting)
         return is_housekeeper(frame, waiting)
 
-    def _describe_wait(self, wait: _Wait, stacks: dict[int, FrameType]) -> str:
+    def _describe_wait(self, wait: _Stall, stacks: dict[int, FrameType]) -> str:
         """Return a phrase that says where a rank waits, and which suspended rank probably holds the lock."""
         frame = stacks.get(wait.activity.thread_id)
         if not is_taking_lock(frame):  # the rank may wait for a thread that needs the lock, so describe that thread

@@ -106,7 +106,7 @@ def _is_made_up(tensor: Any) -> bool:
     return type(tensor) in (torch.Tensor, torch.nn.Parameter) and values.state(tensor) != values.TRUE
 
 
-class _Finder(pickle.Pickler):
+class _MadeUpFinder(pickle.Pickler):
     """Searches an object for made-up tensors by pickling it: pickle calls `persistent_id` for everything inside."""
 
     has_found = False
@@ -146,6 +146,6 @@ def _guard_save(save: Callable[..., Any], always: bool = False) -> Callable[...,
 
 def _holds_made_up(objects: tuple[Any, ...]) -> bool:
     with open(os.devnull, "wb") as nowhere:
-        finder = _Finder(nowhere)
+        finder = _MadeUpFinder(nowhere)
         finder.dump([saved for saved in objects if not isinstance(saved, io.IOBase | ModuleType)])
     return finder.has_found

@@ -55,7 +55,7 @@ def start_workers_of(loader: DataLoader) -> Iterator[None]:
         yield
 
 
-class _Process(BaseProcess):
+class _DefaultProcess(BaseProcess):
     _start_method = None  # the child keeps its parent's default
 
     @staticmethod
@@ -69,7 +69,7 @@ class _Process(BaseProcess):
 
 
 class _ForkingContext(context.BaseContext):
-    Process = _Process
+    Process = _DefaultProcess
 
     def get_context(self, method: str | None = None) -> Any:  # each new lock asks this for its context
         return super().get_context(method or (None if _starting_loader.get() is None else "fork"))
@@ -115,4 +115,4 @@ def _needs_no_trial(value: Any) -> bool:
         return True
     if kind is FunctionType:
         return is_ours(str(value.__globals__.get("__name__")))
-    return kind is not _Process and is_ours(str(kind.__module__))
+    return kind is not _DefaultProcess and is_ours(str(kind.__module__))

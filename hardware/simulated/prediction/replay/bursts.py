@@ -15,7 +15,7 @@ from hardware.simulated.prediction.replay.tape import Charge, Entry, StartCollec
 from hardware.timeline import Exchanged
 
 
-class _Run(NamedTuple):
+class _OperatorRun(NamedTuple):
     """Successive operators. Times of issue count from the host's time at the beginning of the burst.
 
     Args:
@@ -28,7 +28,7 @@ class _Run(NamedTuple):
     operators: list[tuple[float, float]]
 
 
-class _Exchange(NamedTuple):
+class _CallOrWait(NamedTuple):
     """The call of a collective. If `alone` is None, it is the wait for that collective instead."""
 
     issued_s: float
@@ -56,7 +56,7 @@ class Burst:
         self.host_s = 0.0
         self.sent_bytes = 0
         self.counts: Counter[LoneCollective] = Counter()
-        self._steps: list[_Run | _Exchange] = []
+        self._steps: list[_OperatorRun | _CallOrWait] = []
         self._sizes: dict[TapedCollective, tuple[int, str]] = {}  # the sent bytes and the description of each
         for is_charge, group in groupby(entries, lambda entry: isinstance(entry, Charge)):
             stretch = list(group)
@@ -65,7 +65,7 @@ class Burst:
             else:
                 self._steps += self._add_exchanges(stretch, launch_s, alone)
 
-    def _add_operators(self, charges: list[Any]) -> _Run:
+    def _add_operators(self, charges: list[Any]) -> _OperatorRun:
         """Advance `host_s` by the launches of successive operators, and return these as one step."""
         ready_s = 0.0
         total_s = 0.0
@@ -75,11 +75,11 @@ class Burst:
             if run_s:
                 ready_s, total_s = max(ready_s, self.host_s - total_s), total_s + run_s
                 operators.append((self.host_s, run_s))
-        return _Run(ready_s, total_s, operators)
+        return _OperatorRun(ready_s, total_s, operators)
 
     def _add_exchanges(
         self, entries: list[Any], launch_s: float, alone: Callable[[TapedCollective], LoneCollective | None]
-    ) -> Iterator[_Exchange]:
+    ) -> Iterator[_CallOrWait]:
         for entry in entries:
             collective = entry.collective
             timing = None
@@ -91,7 +91,7 @@ class Burst:
                 self.host_s += launch_s
                 self.sent_bytes += self._sizes[collective][0]
                 self.counts[timing] += 1
-            yield _Exchange(self.host_s, collective, timing)
+            yield _CallOrWait(self.host_s, collective, timing)
 
     def evaluate(self, stream: DeviceStream, host_s: float, numbers: Iterator[int]) -> None:
         """Advance a stream by this burst, which the host began to issue at `host_s`.
@@ -107,7 +107,7 @@ class Burst:
         other_streams = [other for other in device.kernels._streams if other is not stream]
         device.kernels._streams[stream] = None  # an ordered set, in which other streams' kernels look for this one
         for step in self._steps:
-            if isinstance(step, _Run):
+            if isinstance(step, _OperatorRun):
                 end_s = stream.end_s
                 is_alone = not other_streams or all([other.end_s <= end_s for other in other_streams])
                 if step.total_s and is_alone and end_s >= host_s + step.ready_s:  # the operators run without a gap

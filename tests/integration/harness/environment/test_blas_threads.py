@@ -121,8 +121,8 @@ def test_workers_that_are_threads_have_one_blas_thread_until_the_run_ends(monkey
     for name in UNSET:
         monkeypatch.delenv(name, raising=False)
     seen = set()
-    train = threads._Run._train
-    monkeypatch.setattr(threads._Run, "_train", count_and_train)
+    train = threads._ThreadedRun._train
+    monkeypatch.setattr(threads._ThreadedRun, "_train", count_and_train)
     before = count_threads()
     execution("algorithm=hogwild", "hardware=cpu", "problem.synthetic_samples=200", "budget.epochs=1")
     assert seen == {1}

@@ -67,7 +67,7 @@ def flex_attention(
     call = FlexCall(score_mod, mask_mod=block_mask[-1], block_size=block_mask[-3:-1], scale=scale, captured=captured)
     _calls[id(call)] = call
     blocks = [tensor for tensor in block_mask[2:6] if tensor is not None]  # `block_mask` is `BlockMask.as_tuple()`
-    return _Function.apply(call, blocks, query, key, value, *captured)
+    return _FlexAttention.apply(call, blocks, query, key, value, *captured)
 
 
 def density(key: Tensor, blocks: Sequence[Tensor], call: int) -> float:
@@ -78,7 +78,7 @@ def density(key: Tensor, blocks: Sequence[Tensor], call: int) -> float:
     return min(1.0, computed_blocks_per_row / columns)
 
 
-class _Function(torch.autograd.Function):
+class _FlexAttention(torch.autograd.Function):
     @staticmethod
     def forward(
         ctx: Any, call: FlexCall, blocks: Sequence[Tensor], query: Tensor, key: Tensor, value: Tensor, *captured: Tensor

@@ -43,7 +43,7 @@ def attend(
     query, key, value = tensors
     _check_tensors(query, key, value, chosen.version, dims=4 if starts is None else 3)
     _check_integers(cu_seqlens_q=starts, cu_seqlens_k=key_starts, seqused_k=key_lengths)
-    return _Function.apply(query, key, value, starts, key_starts, key_lengths, chosen)
+    return _FlashAttention.apply(query, key, value, starts, key_starts, key_lengths, chosen)
 
 
 def attend_to_cache(
@@ -94,7 +94,7 @@ def _check_integers(**tensors: Tensor | None) -> None:
             raise RuntimeError(f"{name} must have dtype int32 and be on CUDA")
 
 
-class _Function(torch.autograd.Function):
+class _FlashAttention(torch.autograd.Function):
     @staticmethod
     def forward(ctx: Any, *inputs: Tensor | flash.AttentionOptions | None) -> tuple[Tensor, Tensor]:
         *tensors, ctx.options = inputs  # query, key, value, starts, key_starts, key_lengths; only three get gradients

@@ -33,7 +33,7 @@ def install(cache: Path, description: str) -> None:
     os.environ.update({"PATH": os.pathsep.join([str(program.parent), *os.get_exec_path()]), _HOST: description})
 
 
-class _Parser(argparse.ArgumentParser):
+class _SmiParser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         self.exit(2, f"nvidia-smi: {message}: simulated GPUs have the listing, -L, and --query-gpu with --format=csv\n")
 
@@ -72,7 +72,7 @@ def _format_csv(gpus: list[dict[str, Any]], fields: list[str], style: list[str])
 
 def main() -> None:
     """Print what the arguments ask for."""
-    parser = _Parser("nvidia-smi")
+    parser = _SmiParser("nvidia-smi")
     host = json.loads(os.environ[_HOST])
     parser.add_argument("-L", "--list-gpus", action="store_true")
     parser.add_argument("-i", "--id")

@@ -49,11 +49,11 @@ class NoKernel(UserError, FileNotFoundError):
 def install() -> None:
     """Put the stand-ins before any installed package, permanently."""
     if os.environ.get(SWITCH) != "0":
-        sys.meta_path.insert(0, _Finder())
+        sys.meta_path.insert(0, _StandInFinder())
         after_import("kernels", _replace_hub)
 
 
-class _Finder(DistributionFinder):
+class _StandInFinder(DistributionFinder):
     """Finds and loads the modules of `_MODULES`. It also finds their distributions, where libraries read versions."""
 
     def find_spec(self, name: str, *_: Any) -> ModuleSpec | None:
