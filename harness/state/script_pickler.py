@@ -1,9 +1,9 @@
 """Adapts cloudpickle to what Python evaluates only on demand: lazy imports, annotations and type aliases."""
 
 import annotationlib
+import types
 from annotationlib import Format, ForwardRef, get_annotations  # noqa: TID251
 from functools import cached_property, partial
-from types import FunctionType, LazyImportType
 from typing import Any, TypeAliasType, TypeVar
 
 import cloudpickle
@@ -31,11 +31,11 @@ class ScriptPickler(cloudpickle.Pickler):
             return partial(TypeAliasType, type_params=obj.__type_params__), (obj.__name__, value)
         if isinstance(obj, TypeVar) and not _can_evaluate(obj, "__bound__", "__constraints__"):
             return TypeVar, (obj.__name__,)
-        if type(obj) is LazyImportType:  # its import has failed, and fails again only if the code reaches it
+        if type(obj) is types.LazyImportType:  # its import has failed, and fails again only if the code reaches it
             return import_lazily, (repr(obj).split("'")[1],)  # only its text has its name: <lazy_import 'a.b'>
         return super().reducer_override(obj)
 
-    def _dynamic_function_reduce(self, function: FunctionType) -> Any:
+    def _dynamic_function_reduce(self, function: types.FunctionType) -> Any:
         """Return how to rebuild a function that no other process can import, with the globals that it uses."""
         read_globals(function)
         if _can_evaluate(function, "__annotations__"):
