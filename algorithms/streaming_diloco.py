@@ -13,14 +13,15 @@ is `diloco`. A fragment that is due within the first tau steps skips that round.
 With two fragments, a delay and mixing, it gave the weights of `torchft.local_sgd.DiLoCo` 0.2.0.
 """
 
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import groupby
 from typing import ClassVar, Literal, override
 
 import torch
 
-from algorithms.parts.replica.fragments import fragments_of
 from algorithms.parts.replica.weights import ReplicaWeights
 from harness.problems.outline import whole_layout
 from harness.rules import BelowOne
@@ -41,6 +42,8 @@ from twinclock import (
     Worker,
     require,
 )
+
+_BLOCK = re.compile(r"(?:[^.]+\.)*?\d+(?=\.)")  # a name up to its first number, as in "model.layers.7.mlp.weight"
 
 
 @dataclass(frozen=True)
@@ -170,3 +173,32 @@ def _join_outer_weights(fragments: list[_Fragment], weights: ReplicaWeights) -> 
     if not by_name:
         return weights.read()
     return torch.cat([by_name[slot.name] for slot in weights.layout])
+
+
+def fragments_of(names: Sequence[str], count: int, strided: bool) -> list[list[str]]:
+    """Return the parameters of each fragment. There are fewer than `count` if the model has fewer blocks.
+
+    A block is an element of a list of modules, or a module outside of such lists.
+
+    Args:
+        names: the names of all parameters, in the model's order.
+        strided: whether a fragment takes every `count`-th block instead of consecutive blocks.
+
+    >>> names = ["embedding.weight", "layers.0.a.weight", "layers.0.b.weight", "layers.1.a.weight", "head.weight"]
+    >>> fragments_of(names, 2, strided=True)
+    [['embedding.weight', 'layers.1.a.weight'], ['layers.0.a.weight', 'layers.0.b.weight', 'head.weight']]
+    >>> fragments_of(names, 2, strided=False)
+    [['embedding.weight', 'layers.0.a.weight', 'layers.0.b.weight'], ['layers.1.a.weight', 'head.weight']]
+    """
+    blocks = [list(block) for _, block in groupby(names, _find_block_name)]
+    fragments: list[list[str]] = [[] for _ in blocks[:count]]
+    for number, block in enumerate(blocks):
+        index = number % len(fragments) if strided else number * len(fragments) // len(blocks)
+        fragments[index] += block
+    return fragments
+
+
+def _find_block_name(name: str) -> str:
+    if match := _BLOCK.match(name):
+        return match[0]
+    return name.rpartition(".")[0] or name

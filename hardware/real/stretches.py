@@ -14,17 +14,16 @@ A chunk in a queue is always trained on. So the queues get shorter as a checkpoi
 
 import os
 import threading
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterator
 from typing import Any
 
 import numpy as np
 import torch
 
-from hardware.real.chunk_queue import ChunkQueue
 from hardware.real.workers.messages import Arrived
-from harness.core.contract.kernel_job import KernelJob, Merge
+from harness.core.contract.kernel_job import Chunk, KernelJob, Merge
 from harness.kernels.access import abandon_locks, lock_words, open_mutex
-from harness.kernels.lanes import APART, LANE, START_NS, STOP, TICKETS
+from harness.kernels.lanes import APART, CHUNK, LANE, START_NS, STOP, TICKETS
 from harness.kernels.merge import check_mergeable
 from harness.kernels.stretch import compile_advance
 lazy from hardware.real.thread_place import ThreadPlace
@@ -34,6 +33,45 @@ STRETCH_S = 0.25  # the queues have chunks for at most this long, so that the pr
 NEVER = 2**62  # a number of samples that no stretch reaches
 
 _NO_INDICES = torch.empty(0, dtype=torch.int32)
+MOST_CHUNKS = 2**14  # limits the memory of a queue of very small chunks
+
+
+class ChunkQueue:
+    """The chunks that have been taken from the run's budget, and that no worker has claimed yet.
+
+    Attributes:
+        ranks: the workers that claim from it. The first of them fills it.
+        table: the chunks as compiled code reads them.
+        indices: the sample indices of each chunk. The table has only their addresses, so this keeps them alive.
+        has_more: whether further chunks may follow those of the table.
+    """
+
+    def __init__(self, chunks: Iterator[Chunk]) -> None:
+        self._chunks = chunks
+        self.ranks: list[int] = []
+        self.table = np.empty(0, CHUNK)
+        self.indices: list[torch.Tensor] = []
+        self.has_more = True
+
+    def drop(self, count: int) -> None:
+        """Remove the first chunks, which workers have claimed."""
+        self.table = self.table[count:]
+        del self.indices[:count]
+
+    def fill(self, samples: float) -> None:
+        """Add chunks until the queue has this many samples, and at least one chunk for each of its workers."""
+        missing = samples - int(self.table["samples"].sum())
+        rows = []
+        while self.has_more and len(self.indices) < (MOST_CHUNKS if missing > 0 else len(self.ranks)):
+            chunk = next(self._chunks, None)
+            if chunk is None:
+                self.has_more = False
+                break
+            indices = chunk.indices.int().contiguous()
+            self.indices.append(indices)
+            rows.append((indices.data_ptr(), len(indices), chunk.samples, chunk.updates, chunk.learning_rate))
+            missing -= chunk.samples
+        self.table = np.concatenate([self.table, np.array(rows, CHUNK)])
 
 
 class Stretches:

@@ -1,8 +1,9 @@
 """Checks before a run that `parallelize` can split the model as the settings say."""
 
+from math import gcd
+
 from algorithms.base import Preflight
 from algorithms.parts.context.checks import check_context
-from algorithms.parts.experts.checks import check_experts
 from algorithms.parts.float8.settings import add_float8
 from algorithms.parts.fsdp.blocks import check_repeated_blocks, notes_of_blocks
 from algorithms.parts.fsdp.inputs import notes_of_inputs
@@ -20,10 +21,15 @@ from algorithms.parts.split_models.checks import (
     notes_of_gathering,
     notes_of_stages,
 )
+from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, SettingNames
+from algorithms.parts.split_models.trace import trace_of
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.parts.tensor_parallel.plan_checks import check_tensor_parallel
 from harness.core.declarations.preflight import ring_pairs
+from harness.errors import Unfit, UserError
 from harness.problems.base import Problem
+from harness.problems.experts.modules import experts_in
+from harness.problems.outline import shapes_of
 
 
 def check_parallelism(algorithm: GradientAlgorithm, problem: Problem, settings: Parallelism) -> Preflight:
@@ -52,7 +58,7 @@ def check_techniques(algorithm: GradientAlgorithm, problem: Problem, settings: P
         is_ring = settings.context_attention == "ring"
         notes += check_context(problem, sizes, is_ring, settings.sequence_parallel is True, names)
     if sizes.expert > 1:
-        check_experts(problem, sizes.expert, names)
+        _check_experts(problem, sizes.expert, names)
     if settings.uses_axis("tensor"):
         sequence_parallel = settings.uses_sequence_parallel(problem)
         setting = settings.name_size_setting("tensor")
@@ -133,3 +139,34 @@ def notes_of_idle_settings(  # noqa: C901 - one independent case for each settin
         reason = f"it applies only to predictions with {prefix}.mesh.expert above 1"
         reasons[f"expert_skew={settings.expert_skew:g}"] = reason
     return [f"{prefix}.{setting} has no effect: {reason}" for setting, reason in reasons.items()]
+
+
+def _check_experts(problem: Problem, size: int, names: SettingNames = ALGORITHM_NAMES) -> None:
+    """Refuse a model whose experts cannot be divided among `size` workers."""
+    field = f"{names.prefix}.mesh.expert"
+    layers = experts_in(shapes_of(problem))
+    if not layers:
+        kinds = "those of transformers, or harness.problems.experts.modules.RoutedExperts"
+        raise Unfit(f"{field}={size} needs routed experts ({kinds}), and the model has none: set {field}=1")
+    for name, module in layers.items():
+        if module.num_experts % size:
+            fewer = gcd(size, *(layer.num_experts for layer in layers.values()))
+            rule = f"must divide the {module.num_experts} experts of {name}"
+            raise UserError(f"{field} {rule}, got {size}: set {field}={fewer}")
+        if name.endswith(".base_layer"):  # PEFT's name for a module that it has wrapped with an adapter
+            fix = f"list only linear layers in problem.lora_modules, such as [q_proj,v_proj], or set {field}=1"
+            raise UserError(f"{field}={size} cannot divide experts that have LoRA adapters: {fix}")
+    trace = trace_of(problem)  # a stack in a trace lists the running modules, outermost first
+    ancestors = {""}  # the names of the modules that contain experts; "" is the model itself
+    for name in layers:
+        ancestors.update(name[:end] for end, character in enumerate(name) if character == ".")
+    for stack in sorted(trace.branches):  # the places where the model may take another path on another worker
+        branching = stack[-1] if stack else ""
+        if branching in ancestors:
+            subject = branching or "the loss or the model"
+            reason = f"{subject} reads tensor values or random numbers in Python, and may skip them"
+            raise UserError(f"{field}={size} needs all workers to call the same experts, but {reason}: set {field}=1")
+    for name, stacks in trace.readers.items():  # the places where each parameter is read
+        owner = name.rpartition(".")[0]
+        if owner in layers and any(owner not in stack for stack in stacks):
+            raise UserError(f"{field}={size} divides {name}, which is read outside of its module: set {field}=1")

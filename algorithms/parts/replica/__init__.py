@@ -8,5 +8,4 @@ inner       the base class of `algorithm/inner`, which says how a replica trains
 split       a replica of several workers
 weights     a worker's shard of its replica's weights, as a vector
 buffers     sends a model's buffers with its weights
-fragments   cuts a model into fragments that are synchronized at different steps
 """

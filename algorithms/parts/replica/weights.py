@@ -6,7 +6,7 @@ all-gathers the rows. So a replica sends each weight once over the slow links be
 cannot make its copies differ.
 
 Each holder does send a parameter that is tied across pipeline stages, or that tensor parallelism replicates under a
-distributed optimizer. `checks.py` rules out lossy compression then.
+distributed optimizer. `algorithms/inner.py` rules out lossy compression then.
 
 The vector may be a copy, since FSDP owns the memory of its shards. A single worker gets its flat vector itself.
 """

@@ -9,7 +9,6 @@ values.py        computes the values of each kind of collective
 fabric.py        has the channels of a run, and sends each exchange over the network
 plan_cache.py    keeps the plan of transfers that the protocol has chosen for an exchange
 gloo_threads.py  limits the collectives that a rank runs at once over gloo
-host_route.py    carries the messages between GPUs that NCCL cannot carry
 slow_start.py    delays the first bytes of a TCP connection
 push_queue.py    lets the pushes to an asynchronous server begin in turn
 sizing.py        the hook that times exchanges with other sizes

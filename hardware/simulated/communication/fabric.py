@@ -16,19 +16,21 @@ from hardware.routes import Pairs
 from hardware.simulated.communication.channel import Channel, listed
 from hardware.simulated.communication.exchange import Carry, Exchange, ExchangePart
 from hardware.simulated.communication.gloo_threads import GlooThreads
-from hardware.simulated.communication.host_route import GLOO, HostRoute, after_both
 from hardware.simulated.communication.plan_cache import PlanCache, Targets
 from hardware.simulated.communication.push_queue import PushQueue
 from hardware.simulated.communication.sizing import Sizing
 from hardware.simulated.communication.slow_start import SlowStart
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.base import Network, Wires
-from hardware.simulated.network.links import AnyLinks, SharedLinks
+from hardware.simulated.network.links import AnyLinks, LinkTraffic, SharedLinks
 from hardware.simulated.network.plans import Plan
-from hardware.simulated.network.protocol import Nccl, Protocol
+from hardware.simulated.network.protocol import Gloo, Nccl, Protocol
+from hardware.simulated.network.topologies import Switch
 from harness.errors import UserError
 
 GroupKey = tuple[str, tuple[int, ...]]  # torch's name of a group, its global ranks
+# The protocol of messages on a `HostRoute`. It adds no overheads to the latency and bandwidth of the links.
+_GLOO = Gloo({}, segment_bytes=2**20, segments=2, in_flight=2, setup_s=0.0, overhead_s=0.0, efficiency=1.0)
 
 
 class Fabric:
@@ -136,7 +138,7 @@ class Fabric:
             table = parts() if callable(parts) else parts
             if isinstance(table, np.ndarray) and (table == table[0, 0]).all():
                 table = None  # the parts turn out to have equal sizes
-            plan = self._plans.get(GLOO if through_host else self.protocol, kind, payload_bytes, root, table, devices)
+            plan = self._plans.get(_GLOO if through_host else self.protocol, kind, payload_bytes, root, table, devices)
 
             def begin(_: object = None) -> None:  # as a callback of SimPy it gets the event
                 begin_plan = self._begin_through_host if through_host else self._begin
@@ -164,7 +166,7 @@ class Fabric:
     def _begin_through_host(self, plan: Plan, devices: np.ndarray, ended: Callable[[np.ndarray], None]) -> None:
         """Send a message through the sockets of its two ranks and, between hosts, over the network as well."""
         if self.hosts[devices[0]] != self.hosts[devices[1]]:
-            ended = after_both(ended)
+            ended = _after_both(ended)
             self._begin(plan, devices, ended)
         self.host_route.links.carry(plan, devices, ended)
 
@@ -207,7 +209,7 @@ class Fabric:
         latency_s = self._latency_s(target, source)
         protocol = self.protocol
         if sent.route == "host":
-            protocol = GLOO
+            protocol = _GLOO
             latency_s = max(latency_s, self.host_route.latency_s)
         begins_s = protocol.message_begins_s(sent.arrived_s, received.arrived_s, latency_s, from_anyone)
         if self._pushes is not None and target in self._pushes.servers:
@@ -243,3 +245,33 @@ class Fabric:
         """Return the ranks in `ranks` that have died by `by_s`."""
         deaths = self.engine.deaths
         return [rank for rank in ranks if rank in deaths and deaths[rank] <= by_s]
+
+
+class HostRoute:
+    """The links of messages between GPUs that pass through their hosts, over gloo. The devices charge the copies.
+
+    One core serves a rank's sockets, which limits the rank's send and receive rates.
+
+    Attributes:
+        latency_s: the latency between the sockets of two ranks.
+        links: the link of each rank in each direction.
+    """
+
+    def __init__(self, engine: Engine, protocol: Nccl, num_ranks: int) -> None:
+        self.latency_s = protocol.host_latency_s
+        self.links = SharedLinks(Switch({}, {}, self.latency_s, protocol.host_bytes_per_s), engine, num_ranks)
+
+    def traffic(self) -> dict[str, LinkTraffic]:
+        """Return what each link has carried, by names such as `gloo3.up`."""
+        return {name.replace("host", "gloo"): traffic for name, traffic in self.links.traffic().items()}
+
+
+def _after_both(ended: Callable[[np.ndarray], None]) -> Callable[[np.ndarray], None]:
+    """Return a callback for the two transfers of a message, which ends a side once both transfers have ended there."""
+    counts = np.zeros(2, np.int64)  # the transfers that have ended for the sender and for the receiver
+
+    def count(sides: np.ndarray) -> None:
+        counts[sides] += 1
+        ended(sides[counts[sides] == 2])
+
+    return count

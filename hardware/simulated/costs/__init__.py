@@ -7,8 +7,7 @@ compute.py          turns these counts into seconds, for a device of conf/hardwa
 gpu/                what a GPU charges beyond that: rates that depend on shapes, and fused kernels
 gpu_meter.py        the meter of a GPU, which fuses kernels
 substitution.py     charges one price in place of the operators of a block
-cuda_calls.py       charges single operators of a real GPU as those of the CPU
-cuda_composites.py  does the same for functions that torch takes apart, such as attention
+cuda_composites.py  charges functions that torch takes apart on a real GPU, such as attention, as on the CPU
 image_kernels.py    the time of convolutions and other kernels for images on a GPU
 kernel_cost.py      the time of native kernels
 pace.py             stragglers, slowdowns and jitter

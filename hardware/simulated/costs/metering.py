@@ -11,7 +11,6 @@ import torch
 
 from hardware.simulated.costs.counts.cycles import find_count
 from hardware.simulated.costs.counts.flops import allows_tf32, counted
-from hardware.simulated.costs.cuda_calls import is_transfer, translate_call
 from hardware.simulated.costs.optimizers import StepCounters
 from hardware.simulated.costs.phases import BEGIN_PHASE
 from hardware.simulated.costs.priced import has_price
@@ -27,6 +26,10 @@ _DEVICE = torch.ops.prim.device.default
 DETACH = _aten.detach.default  # autograd calls it for saved tensors only while operators are watched
 _UNLAUNCHED = {"prim", "profiler"}  # namespaces of operators that only ask for the device, or label a trace
 _COPYING = ("all_reduce", "all_reduce_coalesced", "broadcast")  # functional collectives that copy their input first
+_BATCH_NORM = _aten.cudnn_batch_norm.default
+_BATCH_NORM_BACKWARD = _aten.cudnn_batch_norm_backward.default
+_CONVERT = _aten._to_copy.default
+_PINNING = (_aten._pin_memory.default, _aten.is_pinned.default)
 
 
 @dataclass(slots=True)
@@ -151,9 +154,9 @@ class OperatorMeter(DispatchMode):
     def _compute_price(self, operator: Any, inputs: tuple, options: dict, output: Any) -> Price:
         if operator is SPEND and not is_on_meta(inputs, output):
             return Price(operator, 1e-9 * inputs[1])  # `spend_time` passes its duration in nanoseconds
-        if is_transfer(operator, inputs, output):
+        if _is_transfer(operator, inputs, output):
             return Price(DETACH, None)  # the one price without a launch
-        operator, inputs, output = translate_call(operator, inputs, output)
+        operator, inputs, output = _translate_call(operator, inputs, output)
         is_free, unpriced = _classify_operator(operator)
         if is_free or is_on_meta(inputs, output):
             return Price(operator, 0.0)  # the process group charges it, or nothing is written
@@ -214,3 +217,22 @@ def is_on_meta(inputs: tuple, output: Any) -> bool:
     if isinstance(first, FakeTensor):
         return first.fake_device.type == "meta"
     return isinstance(first, torch.Tensor) and first.is_meta
+
+
+def _translate_call(operator: Any, inputs: tuple, output: Any) -> tuple[Any, tuple, Any]:
+    """Translate a real GPU's operator, inputs and output into those of the CPU's call. Most calls stay as they are."""
+    if operator is _BATCH_NORM:
+        return _aten.native_batch_norm.default, inputs, output[:3]  # the fourth result is cuDNN's workspace
+    if operator is _BATCH_NORM_BACKWARD:
+        images, gradient, *statistics, eps, _ = inputs
+        is_training = True  # autograd calls the CPU's operator itself for a BatchNorm in eval mode
+        arguments = gradient, images, *statistics, is_training, eps, [True, True, True]
+        return _aten.native_batch_norm_backward.default, arguments, output
+    return operator, inputs, output
+
+
+def _is_transfer(operator: Any, inputs: tuple, output: Any) -> bool:
+    """Return whether a call only brings values to the GPU or back, which a run on the CPU has no need to do."""
+    if operator is _CONVERT:
+        return bool(inputs[0].is_cuda != output.is_cuda and inputs[0].dtype == output.dtype)
+    return operator in _PINNING

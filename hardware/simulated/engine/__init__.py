@@ -2,7 +2,6 @@
 
 engine.py       passes the turn from one activity to the next; read it first
 activity.py     the threads of ranks, and the signals that they wait for
-clock.py        the virtual clock that a rank reads
 turns.py        barriers and locks in virtual time
 pause.py        pauses the ranks while the runner evaluates
 code_place.py   finds the line of the user's code for error messages

@@ -5,7 +5,7 @@ building.py      builds a simulation from these settings
 simulation.py    runs a function on every rank, and reports how the ranks spent their time
 run_state.py     `Machine`, the state that all ranks of a run share
 place.py         the `Place` of a rank; memory_place.py has its services for shared memory
-run.py           runs a program's workers, and collects the outcome with metrics.py and timeline.py
+run.py           runs a program's workers, and collects the outcome and its metrics; timeline.py adds the timeline
 follower.py      the hooks through which later layers take part in a run
 clock_start.py   starts the run's clock after the set-up
 lockstep.py      keeps asynchronous workers from running in lockstep

@@ -17,8 +17,7 @@ from hardware.simulated.devices.host_memory import SimulatedHostMemory
 from hardware.simulated.devices.packing import Packer
 from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.engine.activity import Signal, TimedOut
-from hardware.simulated.engine.clock import VirtualClock
-from hardware.simulated.engine.engine import USUAL_S
+from hardware.simulated.engine.engine import USUAL_S, Engine
 from hardware.simulated.execution.memory_place import MemoryPlace
 from hardware.simulated.execution.run_state import Machine
 from hardware.simulated.shared_memory.landing import Landing
@@ -26,10 +25,33 @@ from hardware.simulated.torch_backend import torch_world
 from hardware.simulated.torch_backend.process_group import BACKEND, SimulatedGroup
 from hardware.timeline import IDLE, LOCK, MEETING
 from harness.core.checkpoints.counts import SENT, THROUGH_HOST
+from harness.core.contract.clock import Clock
 from harness.core.contract.observation import MeasuredNote, Observation, SentNote
 from harness.core.serialization.spool import hold_or_spool
 from harness.environment.torch_private import _disable_current_modes
 from harness.kernels.minibatch import allowing_passes
+
+
+class VirtualClock(Clock):
+    """A clock that shows the seconds of virtual time since training began."""
+
+    kind = "virtual"
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+
+    def now(self) -> float:
+        """Return the virtual time of the calling activity, including all its computation so far."""
+        return self._engine.current.now() - self._engine.origin_s
+
+    @property
+    @override
+    def setup_s(self) -> float:
+        return self._engine.origin_s
+
+    def paused(self) -> AbstractContextManager[None]:
+        """Let computation in this block cost no virtual time."""
+        return self._engine.uncharged()
 
 
 class SimulatedPlace(MemoryPlace):

@@ -1,7 +1,7 @@
 """Where a simulation keeps and computes its tensors: on threads of this machine, or on a real GPU.
 
 All ranks share that GPU and its default stream, so values are computed in the order of the ranks' turns.
-The meter sees the same operators as on the CPU, and their prices depend only on shapes. `costs/cuda_calls.py` and
+The meter sees the same operators as on the CPU, and their prices depend only on shapes. `costs/metering.py` and
 `costs/cuda_composites.py` translate the exceptions. Autocast is left as it is, although it chooses float32 for some
 more operators on CUDA.
 """

@@ -12,12 +12,12 @@ from hardware.simulated.execution import lockstep, timeline
 from hardware.simulated.execution.deaths import death_metrics, look_at_the_end, reporting_death
 from hardware.simulated.execution.description import Description
 from hardware.simulated.execution.follower import Follower
-from hardware.simulated.execution.metrics import collect_metrics
 from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.execution.real_values import RealValues, release_threads
 from hardware.simulated.execution.restarts import kill_at, since
 from hardware.simulated.execution.run_state import Machine
 from hardware.simulated.execution.simulation import Simulation
+from hardware.simulated.network.measured import MISSING_TESTS
 from hardware.simulated.network.protocol import Nccl
 from hardware.simulated.network.server_hosts import WithServers
 from harness.core.contract.monitor import Monitor
@@ -134,7 +134,7 @@ def _collect_execution(program: Program, simulation: Simulation, workers: list[W
 
     # Add the metrics. If workers have died, a model that they had in common may still need its last snapshot.
     host_s = time.perf_counter() - begin_s - machine.pause.total_s
-    execution.metrics = collect_metrics(simulation, execution.run_s, host_s)
+    execution.metrics = _collect_metrics(simulation, execution.run_s, host_s)
     if machine.models is not None and program.attempt.counted is not None:
         execution.metrics |= machine.models.metrics(program.attempt.counted)
     if machine.engine.died and execution.failure is None:
@@ -167,3 +167,26 @@ def _collect_facts(simulation: Simulation) -> dict[str, Any]:
     if traffic := simulation.traffic():
         facts["links"] = {name: asdict(carried) for name, carried in traffic.items()}
     return facts
+
+
+def _collect_metrics(simulation: Simulation, run_s: float, host_s: float) -> dict[str, Any]:
+    """Return the metrics of a simulation that has taken `run_s` virtual and `host_s` real seconds."""
+    machine = simulation.machine
+    overlap_frac = simulation.overlap_frac()
+    metrics: dict[str, Any] = {"sim/events_per_s": machine.engine.events / host_s}
+    if overlap_frac is not None:
+        metrics["perf/overlap_frac"] = overlap_frac
+    fabric = machine.fabric
+    if any(fabric.host_bytes):
+        metrics["comm/host_bytes_total"] = sum(fabric.host_bytes)
+    timings = getattr(fabric.protocol, "timings", ())  # the user's results of nccl-tests, which only NCCL has
+    if missing_tests := fabric._plans.measured.list_missing_tests(timings):
+        metrics[MISSING_TESTS] = missing_tests
+    if unpriced := machine.repeats.count_unpriced():
+        metrics["sim/unpriced_operators"] = dict(unpriced.most_common())
+    if run_s > 0:
+        metrics["sim/slowdown"] = host_s / run_s
+        if traffic := simulation.traffic():
+            busiest = next(iter(traffic))  # the links are sorted by their load
+            metrics |= {"sim/busiest_link": busiest, "sim/busiest_link_frac": traffic[busiest].busy_s / run_s}
+    return metrics | (machine.models.metrics() if machine.models is not None else {})

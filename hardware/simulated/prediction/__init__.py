@@ -7,7 +7,6 @@ simulation.py   builds the simulation with these parts
 place.py        the `Place` of a rank, which records its steps
 collapse/       simulates one rank for each set of symmetric ranks
 replay/         records equal work once, and replays it
-outcome.py      turns the finished simulation into the metrics of steps.py
 windows.py      chooses the steps whose mean is the prediction
 known_error.py  the measured errors of predictions
 """

@@ -1,19 +1,20 @@
 """Predicts the large model once, and then trains the small model with the predicted times."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, replace
+from typing import override
 
 import numpy as np
 
 from hardware.base import Execution
-from hardware.simulated.costs.compute import Compute
+from hardware.simulated.costs.compute import Charge, Compute, Made, Roofline
 from hardware.simulated.execution.description import Description
 from hardware.simulated.network.base import Network
 from hardware.simulated.network.measured import MISSING_TESTS
 from hardware.simulated.timed_as.playing import ProfilePlayer
 from hardware.simulated.timed_as.profile import Profile
 from hardware.simulated.timed_as.recording import ProfileRecorder
-from hardware.simulated.timed_as.scaled import Unwatched, scaled
 from harness.core.program.program import Program
 from harness.errors import UserError
 from harness.problems.outline import shapes_of
@@ -111,3 +112,41 @@ def _find_links_inside(network: Network, num_ranks: int, groups: Sequence[tuple[
     if len(pairs) == 0:
         return set()
     return {wires.names[link] for link in np.unique(wires.route(*pairs.T)) if link >= 0}  # routes are padded with -1
+
+
+def scaled(compute: Compute, ratio: float) -> Compute:
+    """Return a device on which an operator takes as long as it would on tensors `ratio` times as large.
+
+    The scaling is exact for elementwise operators and reductions, which make up outer optimizers and mixing.
+    """
+    assert isinstance(compute, Roofline)
+    return replace(
+        compute,
+        flops_per_s={dtype: rate / ratio for dtype, rate in compute.flops_per_s.items()},
+        memory_bytes_per_s=compute.memory_bytes_per_s / ratio,
+        host_bytes_per_s=compute.host_bytes_per_s and compute.host_bytes_per_s / ratio,
+        cached_bytes_per_s={size / ratio: rate / ratio for size, rate in compute.cached_bytes_per_s.items()},
+        operator_byte_s={name: ratio * byte_s for name, byte_s in compute.operator_byte_s.items()},
+        peak_flops_per_s={},
+        kernels=None,
+    )
+
+
+@dataclass(frozen=True)
+class Unwatched(Compute):
+    """A device whose operators cost nothing, since whole steps are charged."""
+
+    @override
+    def batch_s(self, num_samples: int) -> float:
+        return 0.0
+
+    @override
+    def watch(
+        self, charge: Charge, read: Callable[[], None], free: Callable[[], bool], made: Made | None = None
+    ) -> AbstractContextManager[object]:
+        return nullcontext()
+
+    @property
+    @override
+    def kernel(self) -> None:
+        return None

@@ -11,7 +11,7 @@ from run_models import average_snapshots
 from split_models import PLAN, hard_chain, made, with_batch_norm, with_batch_norm_alone, with_dropout
 
 from algorithms.local_sgd import LocalSGD
-from algorithms.parts.replica.fragments import fragments_of
+from algorithms.streaming_diloco import fragments_of
 from harness.errors import UserError
 from harness.runner.identity import describe_run
 from harness.runner.program.making import make_program
