@@ -1,6 +1,7 @@
 """The `torch.distributed` backend of real workers. It records each operation, whichever library carries it.
 
 metered_group.py      the process group, which chooses shared memory, gloo or NCCL; read it first
+metered_messages.py   makes that choice for its sends and receives
 metered_work.py       records how long a rank waits for an asynchronous operation
 arguments.py          inspects the tensors of an operation
 libraries.py          creates torch's backends for gloo and NCCL

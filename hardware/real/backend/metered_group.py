@@ -1,9 +1,9 @@
 """A `torch.distributed` backend that records the times and the payload of operations, over gloo or NCCL.
 
 Unmodified code (`dist.all_reduce`, DistributedDataParallel, FSDP) runs on it. The calls below are timed, and all others
-pass through untimed. Nearly all timed calls lead to `_start_collective` or `_start_message`. Each operation gets a row
-in a log of the `CommunicationMeter`, and the number `place` identifies that row. `breakdown.py` matches the logs of all
-ranks.
+pass through untimed. Nearly all timed calls lead to `_start_collective` or `MeteredMessages.start`. Each operation gets
+a row in a log of the `CommunicationMeter`, and the number `place` identifies that row. `breakdown.py` matches the logs
+of all ranks.
 
 Workers on the CPUs of one host may pass most operations through shared memory instead (`hardware/real/transport`).
 An NCCL group also has a gloo group, for tensors on the CPU and for messages that NCCL cannot carry (`routes.py`).
@@ -34,13 +34,12 @@ from hardware.python_groups import unwrap_tensors
 from hardware.real.backend import gloo_threads, staging
 from hardware.real.backend.arguments import count_bytes, is_on_cpu
 from hardware.real.backend.libraries import LOOPBACK, Connections, GlooLibrary, NcclLibrary
+from hardware.real.backend.metered_messages import MeteredMessages
 from hardware.real.backend.metered_work import MeteredWork, keep_works_of_reducers, record_stalls
-from hardware.real.timing.meter import ANYONE, CommunicationMeter, Log
+from hardware.real.timing.meter import CommunicationMeter, Log
 from hardware.real.timing.stopwatch import stopwatch_of
 from hardware.real.transport.group import SharedGroup
 from hardware.real.transport.progress import ProgressEngine
-from harness.core.contract.timekeeping import NO_UNTIMED_MESSAGES
-from harness.errors import UserError
 
 NO_CONNECTIONS = Connections()
 
@@ -101,7 +100,7 @@ class MeteredGroup(dist.ProcessGroup):
         self._timeout = timeout
         self._device = device
         self._on_gpu = device.type != "cpu"
-        self._routes = routes.Routes(connections.pairs if name == "nccl" else (), ranks, options.group_rank)
+        direct = routes.Routes(connections.pairs if name == "nccl" else (), ranks, options.group_rank)
 
         # Connect the ranks: always over gloo, and also over NCCL or shared memory if the group uses them.
         self.nccl: NcclLibrary | None = None
@@ -110,7 +109,7 @@ class MeteredGroup(dist.ProcessGroup):
             if name == "nccl":
                 self.nccl = NcclLibrary(options, timeout, device)
                 batched = routes.Routes(connections.batched_pairs, ranks, options.group_rank)
-                self.nccl.connect(self._routes.direct_peers, batched.direct_peers)
+                self.nccl.connect(direct.direct_peers, batched.direct_peers)
         gloo_threads.arrange_new()  # gives the threads that gloo has just started the scheduling policy of the others
         self._shared = SharedGroup(progress, self._gloo.backend, timeout.total_seconds()) if progress else None
 
@@ -123,6 +122,10 @@ class MeteredGroup(dist.ProcessGroup):
         self._meter = meter
         self._group = options.group_id
         self._log = meter.collectives.setdefault(options.group_id, Log())
+        self._messages = MeteredMessages(
+            meter, self._group, self._own_rank, self._gloo, self.nccl, self._shared, direct, self._on_gpu
+        )
+        self.batch = self._messages.batch  # see `hand_batches_to_groups`
 
     def getBackendName(self) -> str:
         """Return the name of the library."""
@@ -228,78 +231,15 @@ class MeteredGroup(dist.ProcessGroup):
         """Send a message to one rank."""
         if self._shared is None:
             gloo_threads.give_way()  # a message leaves only once gloo's thread has read that the receiver is ready
-        return self._start_message("send", tensors, destination, tag)
+        return self._messages.start("send", tensors, destination, tag)
 
     def recv(self, tensors: list[Tensor], source: int, tag: int) -> dist.Work:
         """Receive a message from one rank."""
-        return self._start_message("recv", tensors, source, tag)
+        return self._messages.start("recv", tensors, source, tag)
 
     def recv_anysource(self, tensors: list[Tensor], tag: int) -> dist.Work:
         """Receive a message from the rank that sends first."""
-        return self._start_message("recv_anysource", tensors, None, tag)
-
-    def batch(self, operations: list[dist.P2POp]) -> list[dist.Work]:
-        """Start the messages of `batch_isend_irecv`, and return their handles. The NCCL messages end together."""
-        if self._shared is not None:
-            return self._start_sends_first(operations)
-        direct = [operation for operation in operations if self._routes.is_direct(operation.group_peer, operation.tag)]
-        # Receives begin first. Otherwise gloo's notice of a receive waits behind the data of a send to the same peer.
-        receives_first = sorted(operations, key=lambda operation: operation.op is dist.isend)
-        works = {operation: routes.begin(operation) for operation in receives_first if operation not in direct}
-        if direct:  # NCCL starts these messages in one call, and returns one handle for all of them
-            assert self.nccl is not None
-            messages = [(p2p.op is dist.irecv, _require_gpu(p2p.tensor), p2p.group_peer) for p2p in direct]
-            places = []
-            for receives, tensor, peer in messages:
-                places.append(self._log_message("recv" if receives else "send", [tensor], peer, 0))
-            work = self.nccl.batch(messages)
-            for operation, place in zip(direct, places, strict=True):
-                works[operation] = MeteredWork(work, self._meter, self._meter.messages, place)
-        return [works[operation] for operation in operations]
-
-    def _start_sends_first(self, operations: list[dist.P2POp]) -> list[dist.Work]:
-        """Start a batch in shared memory, so that the peers can copy this rank's messages while it copies theirs."""
-        works = {}
-        for name, function in (("send", dist.isend), ("recv", dist.irecv)):
-            for p2p in operations:
-                if p2p.op is function:
-                    works[p2p] = self._start_message(name, [p2p.tensor], p2p.group_peer, p2p.tag)
-        return [works[operation] for operation in operations]
-
-    def _start_message(self, name: str, tensors: list[Tensor], peer: int | None, tag: int) -> dist.Work:
-        """Begin a send or a receive: in shared memory if possible, and otherwise over gloo or NCCL."""
-        tensors = unwrap_tensors(tensors)
-        place = self._log_message(name, tensors, peer, tag)
-        receives = name != "send"
-        handle = self._shared.start_message(not receives, tensors, peer, tag) if self._shared else None
-        if handle is not None:
-            log = self._meter.messages
-            if handle.is_done:  # this call has done all the copying, so no wait would count it as communication
-                self._meter.finish(log, place)
-            return MeteredWork(handle, self._meter, log, place)
-
-        call = getattr(self._gloo.backend, name)
-        arguments = (tag,) if peer is None else (peer, tag)
-        if not self._on_gpu:
-            work = call(tensors, *arguments)
-        elif self._routes.is_direct(peer, tag):
-            assert self.nccl is not None and peer is not None
-            work = self.nccl.message(receives, _require_gpu(tensors[0]), peer)
-        else:  # gloo carries a copy in the host's memory
-            self._meter.count_host_bytes(0 if receives else count_bytes(tensors))
-            work = staging.message(call, receives, tensors, *arguments)
-        return MeteredWork(work, self._meter, self._meter.messages, place)
-
-    def _log_message(self, name: str, tensors: list[Tensor], peer: int | None, tag: int) -> int:
-        """Record that a message begins, and return its place in the log."""
-        if self._meter.get_untimed_block() is not None:
-            raise UserError(NO_UNTIMED_MESSAGES)
-        size_bytes = count_bytes(tensors)
-        peer_rank = ANYONE if peer is None else peer
-        sends = name == "send"
-        source, target = (self._own_rank, peer_rank) if sends else (peer_rank, self._own_rank)
-        call = name, size_bytes, self._group, tag, source, target  # a `meter.Call`
-        return self._meter.start(self._meter.messages, size_bytes if sends else 0, call)
+        return self._messages.start("recv_anysource", tensors, None, tag)
 
     def _start_collective(self, name: str, sent: Iterable[Tensor], opts: Any, *arguments: Any) -> dist.Work:
         """Run and record the backend's method `name`, or only begin it if it is asynchronous.
@@ -431,12 +371,3 @@ def init_metered_group(
     timeout = timedelta(seconds=timeout_s)
     dist.init_process_group(python_groups.METERED, store=store, rank=rank, world_size=num_workers, timeout=timeout)
     return meter
-
-
-def _require_gpu(tensor: Tensor) -> Tensor:
-    if tensor.is_cpu:
-        raise UserError(
-            "a message between ranks of Preflight.direct_pairs goes over NCCL, and this tensor is on the CPU: move it "
-            "to worker.device, or give the message a tag other than 0"
-        )
-    return unwrap_tensors(tensor)

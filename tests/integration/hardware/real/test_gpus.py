@@ -296,7 +296,8 @@ def operations(rank, segment, ranks, place, backend):
         torch.cuda.set_device(device)
     store = dist.FileStore(f"/proc/self/fd/{segment.fd}", ranks)
     meter = init_metered_group(store, rank, ranks, 60.0, device, backend, connections=Connections({(0, 1)}))
-    dist.distributed_c10d._get_default_group()._on_gpu = True  # so that tensors of the CPU are staged too
+    group = dist.distributed_c10d._get_default_group()
+    group._on_gpu = group._messages._on_gpu = True  # so that tensors of the CPU are staged too
     each = [torch.tensor([1.0, 2.0], device=device) + 10 * other for other in range(ranks)]
     own, total = each[rank], torch.stack(each).sum(0)
     dist.all_reduce(summed := own.clone())
