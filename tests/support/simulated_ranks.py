@@ -10,7 +10,8 @@ import torch
 from algorithms.base import Algorithm
 from hardware.simulated.costs.compute import Fixed, Roofline
 from hardware.simulated.machine import Simulated
-from hardware.simulated.network.protocol import Gloo, Nccl
+from hardware.simulated.network.gloo import Gloo
+from hardware.simulated.network.nccl import Nccl
 from hardware.simulated.network.topologies import Switch
 from hardware.simulated.shared_memory.memory import SharedMemory
 from harness.core.program.program import Program

@@ -1,5 +1,5 @@
 # gloo, the backend for CPUs, over Ethernet
-_target_: hardware.simulated.network.protocol.Gloo
+_target_: hardware.simulated.network.gloo.Gloo
 algorithms: {}                         # algorithms of collectives that override gloo's choice: {all_reduce: halving_doubling}
 segment_bytes: 1048576                 # largest segment of a pipelined step, in bytes; gloo/allreduce.cc
 segments: 2                            # minimum number of segments in a rank's chunk; gloo/allreduce.cc

@@ -1,5 +1,5 @@
 # NCCL, the backend for GPUs
-_target_: hardware.simulated.network.protocol.Nccl
+_target_: hardware.simulated.network.nccl.Nccl
 algorithms: {}                         # algorithms of collectives that override NCCL's choice: {all_reduce: pipelined_ring}
 segment_bytes: 524288                  # largest slice, in bytes: NCCL_BUFFSIZE 4 MiB over NCCL_STEPS 8
 segments: 1                            # minimum number of segments in a rank's chunk

@@ -22,9 +22,11 @@ from hardware.simulated.communication.sizing import Sizing
 from hardware.simulated.communication.slow_start import SlowStart
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.base import Network, Wires
+from hardware.simulated.network.gloo import Gloo
 from hardware.simulated.network.links import AnyLinks, LinkTraffic, SharedLinks
+from hardware.simulated.network.nccl import Nccl
 from hardware.simulated.network.plans import Plan
-from hardware.simulated.network.protocol import Gloo, Nccl, Protocol
+from hardware.simulated.network.protocol import Protocol
 from hardware.simulated.network.topologies import Switch
 from harness.errors import UserError
 

@@ -4,7 +4,8 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Self
 
-from hardware.simulated.network.protocol import Gloo, Protocol
+from hardware.simulated.network.gloo import Gloo
+from hardware.simulated.network.protocol import Protocol
 
 
 @dataclass(frozen=True)

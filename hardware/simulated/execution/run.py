@@ -18,7 +18,7 @@ from hardware.simulated.execution.restarts import kill_at, since
 from hardware.simulated.execution.run_state import Machine
 from hardware.simulated.execution.simulation import Simulation
 from hardware.simulated.network.measured import MISSING_TESTS
-from hardware.simulated.network.protocol import Nccl
+from hardware.simulated.network.nccl import Nccl
 from hardware.simulated.network.server_hosts import WithServers
 from harness.core.contract.monitor import Monitor
 from harness.core.measuring.measures import so_far

@@ -13,7 +13,7 @@ from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.execution.run_state import Machine
 from hardware.simulated.network.links import LinkTraffic
-from hardware.simulated.network.protocol import Nccl
+from hardware.simulated.network.nccl import Nccl
 from hardware.simulated.torch_backend import torch_world
 from hardware.simulated.watchdog.stuck_ranks import Watchdog
 from hardware.timeline import events_kept

@@ -9,7 +9,7 @@ None of the five classes changes during a run. `SharedLinks` has all that does: 
 
 base.py      the interface of topologies; topologies.py, ethernet.py and server_hosts.py implement it
 graphs.py    finds the routes through any graph
-protocol.py  a library such as NCCL, which chooses one of the plans in algorithms.py for a collective
+protocol.py  the interface of a library, which chooses a plan of algorithms.py; gloo.py and nccl.py implement it
 plans.py     the bytes that each rank sends to each other; chains.py, trees.py, rails.py and hierarchy.py add more
 measured.py  plans that take a measured time, which nccl_tests.py reads
 links.py     carries plans over the links, and reports when each rank's transfers end

@@ -6,7 +6,7 @@ from typing import override
 import numpy as np
 
 from hardware.simulated.network.base import Network, Wires, name_ports
-from hardware.simulated.network.protocol import Nccl
+from hardware.simulated.network.nccl import Nccl
 from harness.rules import Count, NonNegative, Positive
 
 

@@ -23,6 +23,8 @@ RENAMED = {
     "hardware.simulated.devices.gpu": "hardware.simulated.costs.gpu.properties",
     "hardware.simulated.gpu": "hardware.simulated.costs.gpu.properties",
     "hardware.simulated.memory": "hardware.simulated.shared_memory.memory",
+    "hardware.simulated.network.protocol.Gloo": "hardware.simulated.network.gloo.Gloo",
+    "hardware.simulated.network.protocol.Nccl": "hardware.simulated.network.nccl.Nccl",
     "hardware.simulated.pricing.kernels": "hardware.simulated.costs.gpu.kernels",
     "harness.cli.ReportFailures": "harness.commands.run.callbacks.Report",
     "harness.command_line.callbacks.Report": "harness.commands.run.callbacks.Report",

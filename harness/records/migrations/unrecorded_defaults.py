@@ -88,7 +88,7 @@ _BY_PLACE: dict[str, dict[str, Any]] = {
     "checkpoint": {"keep": 0, "resume_from": None},
 }
 _BY_PLACE["timed_as"] = _BY_PLACE["problem"]
-_BY_CLASS = {"hardware.simulated.network.protocol.Nccl": {"buffer_bytes": 524288}}
+_BY_CLASS = {"hardware.simulated.network.nccl.Nccl": {"buffer_bytes": 524288}}
 
 
 def list_defaults(node: dict[str, Any], prefix: str = "") -> dict[str, dict[str, Any]]:

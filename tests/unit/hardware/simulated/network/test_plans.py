@@ -11,8 +11,9 @@ from simulated_networks import ALPHA, BANDWIDTH, ETHERNET, PAYLOAD, carried
 
 from hardware.simulated.network import chains, hierarchy, plans, rails, trees
 from hardware.simulated.network.algorithms import ALGORITHMS
+from hardware.simulated.network.gloo import Gloo
+from hardware.simulated.network.nccl import Nccl
 from hardware.simulated.network.plans import Plan
-from hardware.simulated.network.protocol import Gloo, Nccl
 from hardware.simulated.network.topologies import Rails, Switch
 from harness.errors import UserError
 from harness.settings.build import build

@@ -16,7 +16,7 @@ from simulated_networks import ALPHA, BANDWIDTH, PAYLOAD, carried
 from simulated_ranks import compute_for, execute, results
 
 from hardware.simulated.network import plans
-from hardware.simulated.network.protocol import Gloo
+from hardware.simulated.network.gloo import Gloo
 from hardware.simulated.network.topologies import Switch
 
 LATENCY_S = 0.5
