@@ -8,7 +8,7 @@ from threading import Barrier
 import torch
 
 from harness.calibration import probes
-from harness.calibration.constant import Constant
+from harness.calibration.constant import MeasuredConstant
 from harness.calibration.core import warm_s
 from harness.calibration.memory import cache_size
 
@@ -18,7 +18,7 @@ LARGE = 1 << 25  # the total number of elements over all cores
 PASSES = 8  # each core's passes over its part
 
 
-def constants(cpus: Sequence[int]) -> Iterator[Constant]:
+def constants(cpus: Sequence[int]) -> Iterator[MeasuredConstant]:
     """Measure `cached_bytes_per_s` and `host_bytes_per_s` once.
 
     Args:
@@ -30,14 +30,14 @@ def constants(cpus: Sequence[int]) -> Iterator[Constant]:
     yield from _measure_all_cores(cpus)
 
 
-def _measure_cache(cpu: int, size: int, name: str) -> Iterator[Constant]:
+def _measure_cache(cpu: int, size: int, name: str) -> Iterator[MeasuredConstant]:
     """Measure the bandwidth of a half-filled cache, since programs cache more than one operator's operands."""
     seconds: list[float] = []
     length = size // 16  # float32 input and output together fill half of the cache
     probes.on_cores([cpu], [lambda: seconds.extend((_time_negation(length), _time_negation(1)))])
     moved_s = max(seconds[0] - seconds[1], 1e-9)  # the time for one element is the overhead of the call
     how = f"torch.neg of a tensor that fills half of the {name} level cache"
-    yield Constant(f"cached_bytes_per_s.{size}", 8 * length / moved_s, how)  # 4 bytes are read and 4 written
+    yield MeasuredConstant(f"cached_bytes_per_s.{size}", 8 * length / moved_s, how)  # 4 bytes are read and 4 written
 
 
 def _time_negation(length: int) -> float:
@@ -49,7 +49,7 @@ def _time_negation(length: int) -> float:
     return warm_s(lambda: [torch.neg(numbers, out=negated) for _ in range(num_calls)]) / num_calls
 
 
-def _measure_all_cores(cpus: Sequence[int]) -> Iterator[Constant]:
+def _measure_all_cores(cpus: Sequence[int]) -> Iterator[MeasuredConstant]:
     """Measure the memory bandwidth of all cores at once, each on its own tensor."""
     length = max(AT_LEAST, LARGE // len(cpus))
     barrier = Barrier(len(cpus))
@@ -65,4 +65,6 @@ def _measure_all_cores(cpus: Sequence[int]) -> Iterator[Constant]:
         rates.append(8 * length * PASSES / (time.perf_counter() - begin_s))
 
     probes.on_cores(cpus, [body] * len(cpus))
-    yield Constant("host_bytes_per_s", sum(rates), f"{len(cpus)} cores at once, each on {length >> 20} M elements")
+    yield MeasuredConstant(
+        "host_bytes_per_s", sum(rates), f"{len(cpus)} cores at once, each on {length >> 20} M elements"
+    )

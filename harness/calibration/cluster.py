@@ -12,7 +12,7 @@ from hardware.real.world.leader import cards_of
 from hardware.real.world.world import World
 from hardware.real.world.world_store import store_of
 from harness.calibration import cluster_files, link, loops, parts, twins
-from harness.calibration.constant import Constant
+from harness.calibration.constant import MeasuredConstant
 from harness.calibration.deadlines import FIT_S, Deadlines
 from harness.calibration.everything import calibrate
 from harness.environment.limits import count_usable_cores
@@ -35,7 +35,7 @@ class ClusterResults(NamedTuple):
         error: the relative error of the simulated time of a collective that the fit has not seen.
     """
 
-    constants: dict[str, Constant]
+    constants: dict[str, MeasuredConstant]
     error: float
     paths: list[Path]  # the hardware files that were written
 

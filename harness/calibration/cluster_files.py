@@ -8,7 +8,7 @@ from pathlib import Path
 import yaml
 
 from harness.calibration import files
-from harness.calibration.constant import Constant
+from harness.calibration.constant import MeasuredConstant
 from harness.errors import UserError, require
 from harness.settings.folders import CONF
 
@@ -29,7 +29,11 @@ def check_name(folder: Path, name: str) -> None:
 
 
 def write_cluster(
-    folder: Path, name: str, origin: str, link_constants: Sequence[Constant], host_constants: Sequence[Constant]
+    folder: Path,
+    name: str,
+    origin: str,
+    link_constants: Sequence[MeasuredConstant],
+    host_constants: Sequence[MeasuredConstant],
 ) -> list[Path]:
     """Write the cluster's file and that of its cores, and return their paths.
 
@@ -56,13 +60,13 @@ def list_clusters(folders: Sequence[str]) -> list[str]:
 
 
 def _format_cluster(
-    name: str, origin: str, link_constants: Sequence[Constant], host_constants: Sequence[Constant]
+    name: str, origin: str, link_constants: Sequence[MeasuredConstant], host_constants: Sequence[MeasuredConstant]
 ) -> list[str]:
     constants = [replace(constant, how="measured", misfit=None) for constant in link_constants]
     for constant in host_constants:
         if constant.name.startswith("network."):  # the network that one host has measured is the one inside a host
             inside_name = constant.name.replace(".", ".inside_")  # such as network.inside_latency_s
-            constants.append(Constant(inside_name, constant.value, "measured"))
+            constants.append(MeasuredConstant(inside_name, constant.value, "measured"))
     return [
         f"# Hosts with {origin}",
         "defaults:",
@@ -81,12 +85,12 @@ def _format_cluster(
     ]
 
 
-def _format_core(origin: str, host_constants: Sequence[Constant]) -> list[str]:
+def _format_core(origin: str, host_constants: Sequence[MeasuredConstant]) -> list[str]:
     # The simulator would make the workers of all hosts share `host_bytes_per_s`, one host's memory bandwidth.
     core_constants = [constant for constant in host_constants if constant.name != "host_bytes_per_s"]
     rate = next(constant.value for constant in host_constants if constant.name == "flops_per_s.float32")
     for dtype in ("float16", "bfloat16"):
-        core_constants.append(Constant(f"flops_per_s.{dtype}", rate, "assumed: as float32"))
+        core_constants.append(MeasuredConstant(f"flops_per_s.{dtype}", rate, "assumed: as float32"))
     head = [f"# One core of {origin}", "defaults:", "  - shared/roofline@_here_", "  - _self_"]
     return head + [line.removeprefix("  ") for line in files.format_group("compute", core_constants)]  # not indented
 

@@ -16,7 +16,7 @@ UNFIT = 0.15  # the constants of a fit with a larger error are not trusted
 
 
 @dataclass(frozen=True)
-class Constant:
+class MeasuredConstant:
     """A measured constant, with a description of how it was measured.
 
     Args:
@@ -35,7 +35,7 @@ class Constant:
     misfit: float | None = None
 
 
-def warning(found: Sequence[Constant]) -> str:
+def warning(found: Sequence[MeasuredConstant]) -> str:
     """Return a warning about constants that are not to be trusted; "" if there are none."""
     noisy = [constant.name for constant in found if constant.spread is not None and constant.spread > NOISY]
     unfit = [constant.name for constant in found if constant.misfit is not None and constant.misfit > UNFIT]
@@ -55,9 +55,9 @@ def _join_names(names: Sequence[str]) -> str:
 class Repetitions:
     """Repeats a measurement, and drops repetitions that raise UserError for an impossible result."""
 
-    def __init__(self, measure: Callable[[], Iterable[Constant]]) -> None:
+    def __init__(self, measure: Callable[[], Iterable[MeasuredConstant]]) -> None:
         self._measure = measure
-        self._rounds = list[list[Constant]]()
+        self._rounds = list[list[MeasuredConstant]]()
         self._refused = list[UserError]()
 
     def add(self) -> None:
@@ -67,7 +67,7 @@ class Repetitions:
         except UserError as error:
             self._refused.append(error)
 
-    def constants(self) -> Iterator[Constant]:
+    def constants(self) -> Iterator[MeasuredConstant]:
         """Return the `medians` of the repetitions.
 
         Raises:
@@ -80,7 +80,7 @@ class Repetitions:
         return medians(self._rounds)
 
 
-def repeated(measure: Callable[[], Iterable[Constant]], times: int) -> Iterator[Constant]:
+def repeated(measure: Callable[[], Iterable[MeasuredConstant]], times: int) -> Iterator[MeasuredConstant]:
     """Measure constants several times in a row; see `Repetitions`."""
     repetitions = Repetitions(measure)
     for _ in range(times):
@@ -88,7 +88,7 @@ def repeated(measure: Callable[[], Iterable[Constant]], times: int) -> Iterator[
     yield from repetitions.constants()
 
 
-def medians(rounds: Iterable[Iterable[Constant]]) -> Iterator[Constant]:
+def medians(rounds: Iterable[Iterable[MeasuredConstant]]) -> Iterator[MeasuredConstant]:
     """Yield each constant with the median of its values.
 
     Disturbances make some constants larger and others, which are differences and ratios of times, smaller, so neither

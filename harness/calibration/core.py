@@ -13,7 +13,7 @@ import torch
 
 from hardware.simulated.shared_memory.core_cache import CoreCache
 from harness.calibration import probes
-from harness.calibration.constant import LOW, Constant, repeated
+from harness.calibration.constant import LOW, MeasuredConstant, repeated
 from harness.kernels.access import Access, lock_words
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.problems.built_in.synthetic import sparse_rows
@@ -29,29 +29,29 @@ LITTLES = 2000  # the number of its calls that are timed
 LARGE = 1 << 25  # elements of the largest operator that is timed
 
 
-def constants(cpu: int) -> Iterator[Constant]:
+def constants(cpu: int) -> Iterator[MeasuredConstant]:
     """Measure one core in a few seconds, and yield the constants of `Roofline`, then those of `SharedMemory`."""
     yield from repeated(partial(peaks, cpu), TRIALS)
     yield from repeated(kernels(cpu), REPETITIONS)
 
 
-def peaks(cpu: int) -> list[Constant]:
+def peaks(cpu: int) -> list[MeasuredConstant]:
     """Measure the speed of torch's largest and smallest operators on a CPU."""
     return _measure_on_core(cpu, _measure_operators)
 
 
-def kernels(cpu: int) -> Callable[[], list[Constant]]:
+def kernels(cpu: int) -> Callable[[], list[MeasuredConstant]]:
     """Generate a dataset, and return a function that measures the cost of native kernels on it."""
     return partial(_measure_on_core, cpu, partial(_measure_kernel, *_make_kernel_cases()))
 
 
-def _measure_on_core(cpu: int, measure: Callable[[], Iterator[Constant]]) -> list[Constant]:
-    measured: list[Constant] = []
+def _measure_on_core(cpu: int, measure: Callable[[], Iterator[MeasuredConstant]]) -> list[MeasuredConstant]:
+    measured: list[MeasuredConstant] = []
     probes.on_cores([cpu], [lambda: measured.extend(measure())])
     return measured
 
 
-def _measure_operators() -> Iterator[Constant]:
+def _measure_operators() -> Iterator[MeasuredConstant]:
     """Measure the cost of torch's operators."""
     threads = torch.get_num_threads()
     torch.set_num_threads(1)
@@ -60,13 +60,13 @@ def _measure_operators() -> Iterator[Constant]:
             matrix = torch.randn(SIDE, SIDE, dtype=dtype)
             name = str(dtype).removeprefix("torch.")
             flops = 2 * SIDE**3 / warm_s(partial(torch.mm, matrix, matrix))
-            yield Constant(f"flops_per_s.{name}", flops, f"a matmul of size {SIDE} x {SIDE}")
+            yield MeasuredConstant(f"flops_per_s.{name}", flops, f"a matmul of size {SIDE} x {SIDE}")
         large = torch.ones(LARGE)
         bytes_per_s = 2 * LARGE * 4 / warm_s(lambda: torch.neg(large, out=large))
-        yield Constant("memory_bytes_per_s", bytes_per_s, f"torch.neg of {LARGE >> 20} M elements, in place")
+        yield MeasuredConstant("memory_bytes_per_s", bytes_per_s, f"torch.neg of {LARGE >> 20} M elements, in place")
         little = torch.ones(LITTLE)
         call_s = warm_s(lambda: [torch.neg(little) for _ in range(LITTLES)]) / LITTLES
-        yield Constant("operator_overhead_s", call_s, f"torch.neg of {LITTLE} elements")
+        yield MeasuredConstant("operator_overhead_s", call_s, f"torch.neg of {LITTLE} elements")
     finally:
         torch.set_num_threads(threads)
 
@@ -82,16 +82,18 @@ def _make_kernel_cases() -> tuple[SparseLinearKernel, dict[str, tuple[torch.Tens
     return kernel, cases
 
 
-def _measure_kernel(kernel: SparseLinearKernel, cases: dict[str, tuple[torch.Tensor, Access]]) -> Iterator[Constant]:
+def _measure_kernel(
+    kernel: SparseLinearKernel, cases: dict[str, tuple[torch.Tensor, Access]]
+) -> Iterator[MeasuredConstant]:
     """Time the kernel in all cases in turn."""
     times_s = {case: pass_s(kernel, order, access) for case, (order, access) in cases.items()}
     nonzeros = len(kernel.rows.values)
     how = f"sparse logistic, float32, {NONZEROS:g} nonzeros a row"
-    yield Constant("nonzero_s", times_s["random"] / nonzeros, f"{how}, random rows prefetched")
+    yield MeasuredConstant("nonzero_s", times_s["random"] / nonzeros, f"{how}, random rows prefetched")
     ratio = min(1.0, times_s["stored"] / times_s["random"])
-    yield Constant("sequential_rows", ratio, "rows visited as stored, against random ones")
+    yield MeasuredConstant("sequential_rows", ratio, "rows visited as stored, against random ones")
     lock_s = max(0.0, (times_s["locked"] - times_s["random"]) / SAMPLES)
-    yield Constant("lock_s", lock_s, "an update under an uncontended spin lock, minus one without a lock")
+    yield MeasuredConstant("lock_s", lock_s, "an update under an uncontended spin lock, minus one without a lock")
 
 
 def throughput_together(cpus: Sequence[int]) -> float:

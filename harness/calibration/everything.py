@@ -10,7 +10,7 @@ from statistics import fmean
 from hardware.real.cores.idle_cores import put_idle_cores_first
 from hardware.real.transport.choice import find_default_transport
 from harness.calibration import files, memory, other_programs, parts, twins
-from harness.calibration.constant import Constant, warning
+from harness.calibration.constant import MeasuredConstant, warning
 from harness.calibration.deadlines import Deadlines
 from harness.calibration.files import Stored
 from harness.calibration.rounds import MeasuredRounds
@@ -68,7 +68,7 @@ class Calibration:
         """Note how much of the cores other programs take now. Call it between measurements."""
         self._lost_fracs.append(other_programs.measure_lost_frac(self._machine))
 
-    def write(self) -> list[Constant]:
+    def write(self) -> list[MeasuredConstant]:
         """Fit the machine's constants, write them to the file that `hardware=sim_here` reads, and return them."""
         earlier = self._earlier
         with closing(self._deadlines):
@@ -82,9 +82,9 @@ class Calibration:
 
 def calibrate(
     progress: Progress,
-    show: Callable[[Constant], None] = lambda constant: None,
+    show: Callable[[MeasuredConstant], None] = lambda constant: None,
     chosen: Set[str] = frozenset(parts.ALL),
-) -> list[Constant]:
+) -> list[MeasuredConstant]:
     """Measure everything, and write it to the file that `hardware=sim_here` reads.
 
     Args:

@@ -8,11 +8,11 @@ from typing import Any, cast
 from omegaconf import OmegaConf
 
 from harness.calibration import parts
-from harness.calibration.constant import Constant
+from harness.calibration.constant import MeasuredConstant
 from harness.errors import UserError
 from harness.records.stored_calibration import SHARED, VARIABLE, is_named
 
-MEMORY = {  # fields of SharedMemory and their comments, in the order of the file; empty if `Constant.how` is enough
+MEMORY = {  # fields of SharedMemory and their comments, in the order of the file; empty if its `how` is enough
     "sockets": "",
     "cores_per_socket": "",
     "line_bytes": "bytes of a cache line",
@@ -86,12 +86,12 @@ class Stored:
         was_disturbed: whether other programs used the cores during a measurement.
     """
 
-    constants: Sequence[Constant]
+    constants: Sequence[MeasuredConstant]
     parts: frozenset[str]
     was_disturbed: bool = False
 
 
-def write(folder: Path, name: str, machine: str, found: Sequence[Constant]) -> list[Path]:
+def write(folder: Path, name: str, machine: str, found: Sequence[MeasuredConstant]) -> list[Path]:
     """Write hardware/memory/<name>.yaml and hardware/compute/<name>.yaml into a folder for --config-dir.
 
     Args:
@@ -110,7 +110,7 @@ def write(folder: Path, name: str, machine: str, found: Sequence[Constant]) -> l
         "memory_policy: interleave  # default NUMA policy of tensors: first_touch, interleave or bind:<socket>",
     ]
     flops = {dtype: by_name[f"flops_per_s.{dtype}"] for dtype in ("float32", "float64")}
-    as_float32 = Constant("", flops["float32"].value, "assumed: as float32")
+    as_float32 = MeasuredConstant("", flops["float32"].value, "assumed: as float32")
     core = [
         f"# One core of {machine}",
         "_target_: hardware.simulated.costs.compute.Roofline",
@@ -129,7 +129,7 @@ def write(folder: Path, name: str, machine: str, found: Sequence[Constant]) -> l
     return [write_lines(folder / "hardware" / group / f"{name}.yaml", lines) for group, lines in groups.items()]
 
 
-def write_all(path: Path, machine: str, found: Sequence[Constant], more: Sequence[str] = ()) -> None:
+def write_all(path: Path, machine: str, found: Sequence[MeasuredConstant], more: Sequence[str] = ()) -> None:
     """Write the constants of a machine, by group, as `harness.records.stored_calibration` reads them.
 
     Args:
@@ -144,12 +144,12 @@ def write_all(path: Path, machine: str, found: Sequence[Constant], more: Sequenc
     partial.replace(path)
 
 
-def format_group(group: str, constants: Sequence[Constant]) -> list[str]:
+def format_group(group: str, constants: Sequence[MeasuredConstant]) -> list[str]:
     """Return the indented YAML of those constants that belong to a group, such as "network"."""
     return [f"  {line}" for line in _indent_lines(_nest_lines(constants)[group])]
 
 
-def _nest_lines(constants: Sequence[Constant]) -> dict[str, Any]:
+def _nest_lines(constants: Sequence[MeasuredConstant]) -> dict[str, Any]:
     """Return the constants' YAML lines, nested by their full names: {"memory": {"lock_s": "lock_s: ..."}, ...}."""
     groups: dict[str, Any] = {}
     for constant in constants:
@@ -194,7 +194,7 @@ def read_stored(path: Path) -> Stored:
         group, _, name = key.partition(".")
         how_measured = comments.get(key, "").removeprefix(f"{_find_unit(key)}; ")  # a comment is "<unit>; <how>"
         name_includes_group = group in _GROUPS_IN_NAMES
-        constants.append(Constant(key if name_includes_group else name, value, how_measured))
+        constants.append(MeasuredConstant(key if name_includes_group else name, value, how_measured))
     measured_parts = frozenset(measured.get("parts", parts.WITH_GLOO))
     return Stored(constants, measured_parts, measured.get("was_disturbed", False))
 
@@ -251,12 +251,12 @@ def check_stored_path(path: Path) -> None:
         raise UserError(f"the cache {path.parent} cannot be written: set XDG_CACHE_HOME to a writable folder") from None
 
 
-def _format_line(constant: Constant, unit: str, name: str = "") -> str:
+def _format_line(constant: MeasuredConstant, unit: str, name: str = "") -> str:
     comment = f"{unit}; {constant.how}" if unit else constant.how
     return f"{name or constant.name}: {_format_value(constant.value)}  # {comment}{_describe_quality(constant)}"
 
 
-def _describe_quality(constant: Constant) -> str:
+def _describe_quality(constant: MeasuredConstant) -> str:
     """Return the spread of a constant's repetitions, and the error of its fit, in words."""
     spread = "" if constant.spread is None else f"; half of the repetitions within {100 * constant.spread:.0f} %"
     return spread + ("" if constant.misfit is None else f"; usually off by {100 * constant.misfit:.0f} %")

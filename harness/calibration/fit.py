@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import numpy as np
 from scipy.optimize import OptimizeResult, least_squares
 
-from harness.calibration.constant import Constant, middle_half
+from harness.calibration.constant import MeasuredConstant, middle_half
 
 Seconds = Mapping[str, float]  # the time of each case
 Model = Callable[[Mapping[str, float]], Seconds]  # predicts each case's seconds from named constants
@@ -29,7 +29,7 @@ class Fit:
 
     Args:
         constants: the fitted values, by name.
-        spreads: the spread of each constant over the rounds of measurements, as in `Constant.spread`.
+        spreads: the spread of each constant over the rounds of measurements, as in `MeasuredConstant.spread`.
         errors: predicted / measured - 1, by case.
     """
 
@@ -47,12 +47,12 @@ class Fit:
         """The case with the largest error."""
         return max(self.errors, key=lambda case: abs(np.log1p(self.errors[case])))
 
-    def described(self) -> Iterator[Constant]:
+    def described(self) -> Iterator[MeasuredConstant]:
         """Yield the constants, each with the quality of the fit."""
         cases = f"{len(self.errors)} {'cases' if len(self.errors) > 1 else 'case'}"
         how = f"fitted to {cases}, at worst {self.errors[self.worst]:+.0%} ({self.worst})"
         for name, value in self.constants.items():
-            yield Constant(name, value, how, self.spreads[name], self.usual_error)
+            yield MeasuredConstant(name, value, how, self.spreads[name], self.usual_error)
 
 
 def means(measured: np.ndarray) -> np.ndarray:

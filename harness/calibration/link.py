@@ -18,7 +18,7 @@ from algorithms.base import Algorithm, Baseline
 from hardware.simulated.machine import Simulated
 from harness.calibration import exchange_kinds, loops, messages, twins
 from harness.calibration.cluster_files import ENVELOPE_BYTES
-from harness.calibration.constant import Constant
+from harness.calibration.constant import MeasuredConstant
 from harness.calibration.exchange_kinds import Exchanges
 from harness.calibration.fit import Fit, Seconds
 from harness.calibration.messages import BYTE, STEP
@@ -80,7 +80,7 @@ def read_timings(metrics: Mapping[str, Any]) -> LinkTimings:
     return LinkTimings(rounds, large_bytes)
 
 
-def fit_link(timings: LinkTimings) -> tuple[list[Constant], float]:
+def fit_link(timings: LinkTimings) -> tuple[list[MeasuredConstant], float]:
     """Return the constants of the network and the protocol, and their relative error in the case `UNFITTED`."""
     cases = _list_cases(timings.large_bytes, messages.draw_batches)
     unfitted = {UNFITTED: cases.pop(UNFITTED)}

@@ -29,7 +29,7 @@ from hardware.real.cores.placement import allocate
 from hardware.real.cores.topology import Topology
 from hardware.simulated.shared_memory.memory import THREADS
 from harness.calibration import core, probes
-from harness.calibration.constant import LOW, Constant, repeated
+from harness.calibration.constant import LOW, MeasuredConstant, repeated
 from harness.calibration.mutex_timing import time_mutex
 from harness.environment.system import is_linux, may_pin, read_sysctl
 from harness.errors import UserError
@@ -63,7 +63,7 @@ _SYSCTL = {  # macOS's names, by Linux's name and the level; perflevel0 is the p
 }
 
 
-def constants(topology: Topology) -> Iterator[Constant]:
+def constants(topology: Topology) -> Iterator[MeasuredConstant]:
     """Measure all constants of caches, memory and locks, in a few seconds.
 
     Raises:
@@ -82,7 +82,7 @@ def check_system() -> None:
         raise UserError(f"calibrating this machine needs sched_setaffinity, which this system denies: {instead}")
 
 
-def layout(topology: Topology) -> Iterator[Constant]:
+def layout(topology: Topology) -> Iterator[MeasuredConstant]:
     """Yield the constants that are measured only once: sockets, cores, sizes of caches, and main memory."""
     check_system()
     yield from read_sizes(topology)
@@ -90,20 +90,22 @@ def layout(topology: Topology) -> Iterator[Constant]:
     yield from measure_main_memory(topology)
 
 
-def read_sizes(topology: Topology) -> Iterator[Constant]:
+def read_sizes(topology: Topology) -> Iterator[MeasuredConstant]:
     """Yield the constants that the kernel reports: sockets, cores, hardware threads and the sizes of caches."""
     cpu = topology.cores[0].cpus[0]
     cores = math.ceil(topology.num_cores / topology.num_sockets)
-    yield Constant("sockets", topology.num_sockets, "processors, or the halves of one with several NUMA nodes")
-    yield Constant("cores_per_socket", cores, "physical cores that this process may use")
-    yield Constant("line_bytes", _read_cache_number(cpu, 0, "coherency_line_size"), "reported by the kernel")
+    yield MeasuredConstant("sockets", topology.num_sockets, "processors, or the halves of one with several NUMA nodes")
+    yield MeasuredConstant("cores_per_socket", cores, "physical cores that this process may use")
+    yield MeasuredConstant("line_bytes", _read_cache_number(cpu, 0, "coherency_line_size"), "reported by the kernel")
     cache_bytes = _read_cache_number(cpu, 2, "size")
-    yield Constant("cache_bytes", cache_bytes, "second level, the last of a core's own, reported by the kernel")
-    yield Constant("shared_cache_bytes", cache_size(cpu, 3), "third level, reported by the kernel")
-    yield Constant("threads_per_core", 1 if _find_siblings(topology) is None else THREADS, "reported by the kernel")
+    yield MeasuredConstant("cache_bytes", cache_bytes, "second level, the last of a core's own, reported by the kernel")
+    yield MeasuredConstant("shared_cache_bytes", cache_size(cpu, 3), "third level, reported by the kernel")
+    yield MeasuredConstant(
+        "threads_per_core", 1 if _find_siblings(topology) is None else THREADS, "reported by the kernel"
+    )
 
 
-def measure_main_memory(topology: Topology, is_quick: bool = False) -> Iterator[Constant]:
+def measure_main_memory(topology: Topology, is_quick: bool = False) -> Iterator[MeasuredConstant]:
     """Measure the latency and the bandwidth with which a core reads its own socket's memory, and another socket's.
 
     Args:
@@ -114,15 +116,15 @@ def measure_main_memory(topology: Topology, is_quick: bool = False) -> Iterator[
     enough_bytes = max(MEMORY_BYTES // 8, 4 * cache_size(near[0], 3))
     size_bytes = min(MEMORY_BYTES, enough_bytes) if is_quick else MEMORY_BYTES
     local_s, local_bytes_per_s = from_memory(near[0], nodes[near[0]], size_bytes)
-    yield Constant("local_memory_s", local_s, f"pointers followed through {size_bytes >> 20} MiB")
-    yield Constant("local_bytes_per_s", local_bytes_per_s, "a sum over as much memory")
+    yield MeasuredConstant("local_memory_s", local_s, f"pointers followed through {size_bytes >> 20} MiB")
+    yield MeasuredConstant("local_bytes_per_s", local_bytes_per_s, "a sum over as much memory")
     remote_s = local_s
     remote_bytes_per_s = local_bytes_per_s
     if far:
         remote_s, remote_bytes_per_s = from_memory(far[0], nodes[far[1]], size_bytes)
     remote_how = "the same, in another socket's memory" if far else "as local, since there is one socket"
-    yield Constant("remote_memory_s", max(remote_s, local_s), remote_how)
-    yield Constant("remote_bytes_per_s", min(remote_bytes_per_s, local_bytes_per_s), remote_how)
+    yield MeasuredConstant("remote_memory_s", max(remote_s, local_s), remote_how)
+    yield MeasuredConstant("remote_bytes_per_s", min(remote_bytes_per_s, local_bytes_per_s), remote_how)
 
 
 def _find_siblings(topology: Topology) -> Sequence[int] | None:
@@ -130,63 +132,67 @@ def _find_siblings(topology: Topology) -> Sequence[int] | None:
     return next((core.cpus[:THREADS] for core in topology.cores if len(core.cpus) >= THREADS), None)
 
 
-def measure_siblings(topology: Topology) -> Iterator[Constant]:
+def measure_siblings(topology: Topology) -> Iterator[MeasuredConstant]:
     """Measure the throughput of two hardware threads of a core."""
     pair = _find_siblings(topology)
     throughput = 1.0 if pair is None else core.throughput_together(pair)
     how = "cores have one hardware thread" if pair is None else "the kernel on two threads of a core, and on one"
-    yield Constant("siblings_throughput", throughput, how)
+    yield MeasuredConstant("siblings_throughput", throughput, how)
 
 
-def between_cores(topology: Topology) -> Iterator[Constant]:
+def between_cores(topology: Topology) -> Iterator[MeasuredConstant]:
     """Measure once the costs of caches, atomic operations and spin locks, which takes milliseconds."""
     if topology.num_cores == 1:
-        yield from (Constant(f"{where}_socket_s", 0.0, ONE_CORE) for where in ("same", "cross"))
-        yield from (Constant(f"outstanding_{kind}", 1.0, ONE_CORE) for kind in ("misses", "clashes", "atomics"))
-        yield Constant("migrates", False, ONE_CORE)
+        yield from (MeasuredConstant(f"{where}_socket_s", 0.0, ONE_CORE) for where in ("same", "cross"))
+        yield from (MeasuredConstant(f"outstanding_{kind}", 1.0, ONE_CORE) for kind in ("misses", "clashes", "atomics"))
+        yield MeasuredConstant("migrates", False, ONE_CORE)
         yield from _measure_within_core(topology.cores[0].cpus[0], overlap=1.0)
         return
     near, far = pairs(topology)
     transfer_s, write_s = transfer(near)
-    yield Constant("same_socket_s", transfer_s, "pointers followed through lines that another core has written")
+    yield MeasuredConstant("same_socket_s", transfer_s, "pointers followed through lines that another core has written")
     cross_how = "the same, across sockets" if far else "as same_socket_s, since there is one socket"
-    yield Constant("cross_socket_s", transfer(far)[0] if far else transfer_s, cross_how)
+    yield MeasuredConstant("cross_socket_s", transfer(far)[0] if far else transfer_s, cross_how)
     miss_s, clash_s, atomic_clash_s = contention(near)
     overlap = float(np.clip(transfer_s / miss_s, 1, MOST_MISSES))  # if n misses overlap, each costs 1/n of a transfer
     how = f"{_format_ns(miss_s)} per cache miss, in updates of {WARM} shared lines"
-    yield Constant("outstanding_misses", overlap, how)
+    yield MeasuredConstant("outstanding_misses", overlap, how)
     how = f"{_format_ns(clash_s)} per line lost, in updates of {HOT} shared lines"
-    yield Constant("outstanding_clashes", max(1.0, transfer_s / clash_s), how)
+    yield MeasuredConstant("outstanding_clashes", max(1.0, transfer_s / clash_s), how)
     how = f"{_format_ns(atomic_clash_s)} per line lost, in atomic updates of {MIXED} shared lines"
-    yield Constant("outstanding_atomics", max(1.0, transfer_s / atomic_clash_s), how)
+    yield MeasuredConstant("outstanding_atomics", max(1.0, transfer_s / atomic_clash_s), how)
     migrates = bool(write_s < max(miss_s / 2, transfer_s / MOST_CLAIMS))  # such a fast write invalidates no copy
-    yield Constant("migrates", migrates, f"{_format_ns(write_s)} to write a line just read from another core's cache")
+    yield MeasuredConstant(
+        "migrates", migrates, f"{_format_ns(write_s)} to write a line just read from another core's cache"
+    )
     yield from _measure_within_core(near[0], overlap)
 
 
-def _measure_within_core(cpu: int, overlap: float) -> Iterator[Constant]:
+def _measure_within_core(cpu: int, overlap: float) -> Iterator[MeasuredConstant]:
     """Measure the constants that need no second core, given how many cache misses overlap."""
     cache_bytes = _read_cache_number(cpu, 2, "size")
     line_bytes = _read_cache_number(cpu, 0, "coherency_line_size")
     evicted_s = core.forgotten_s(cpu, cache_bytes, line_bytes)  # the cost of a line that this cache has evicted
     how = f"{_format_ns(evicted_s)} per miss of the kernel, on a model twice as large as the core's own cache"
-    yield Constant("shared_cache_s", max(0.0, evicted_s) * overlap, how)  # the latency of a miss that overlaps no other
-    yield Constant("atomic_s", atomic(cpu), "additions to the core's own lines, atomic minus plain")
+    yield MeasuredConstant(
+        "shared_cache_s", max(0.0, evicted_s) * overlap, how
+    )  # the latency of a miss that overlaps no other
+    yield MeasuredConstant("atomic_s", atomic(cpu), "additions to the core's own lines, atomic minus plain")
     spin_s, yield_s = spin(cpu)
-    yield Constant("spin_s", spin_s, f"{SPINS} polls of a waiting worker")
-    yield Constant("yield_s", yield_s, "one of the following polls, with sched_yield")
+    yield MeasuredConstant("spin_s", spin_s, f"{SPINS} polls of a waiting worker")
+    yield MeasuredConstant("yield_s", yield_s, "one of the following polls, with sched_yield")
 
 
-def mutexes(topology: Topology) -> Iterator[Constant]:
+def mutexes(topology: Topology) -> Iterator[MeasuredConstant]:
     """Measure the constants of mutexes once."""
     if topology.num_cores == 1:
-        yield from (Constant(name, 0.0, ONE_CORE) for name in ("wake_s", "sleep_s", "doze_s", "futex_s"))
+        yield from (MeasuredConstant(name, 0.0, ONE_CORE) for name in ("wake_s", "sleep_s", "doze_s", "futex_s"))
         return
     wake_s, sleep_s, doze_s, futex_s = time_mutex(pairs(topology)[0])
-    yield Constant("wake_s", wake_s, "to release a contended mutex on which a core sleeps")
-    yield Constant("sleep_s", sleep_s, "from then until that core tries again")
-    yield Constant("doze_s", doze_s, "after which a core that waits for a mutex had to be woken")
-    yield Constant("futex_s", futex_s, "to release a mutex before its waiter sleeps, or to try again")
+    yield MeasuredConstant("wake_s", wake_s, "to release a contended mutex on which a core sleeps")
+    yield MeasuredConstant("sleep_s", sleep_s, "from then until that core tries again")
+    yield MeasuredConstant("doze_s", doze_s, "after which a core that waits for a mutex had to be woken")
+    yield MeasuredConstant("futex_s", futex_s, "to release a mutex before its waiter sleeps, or to try again")
 
 
 def pairs(topology: Topology) -> tuple[Pair, Pair | None]:

@@ -12,7 +12,7 @@ from functools import partial
 from hardware.real.transport.choice import Transport
 from hardware.simulated.machine import Simulated
 from harness.calibration import exchange_kinds, loops, step_kinds, steps, twins
-from harness.calibration.constant import Constant
+from harness.calibration.constant import MeasuredConstant
 from harness.calibration.fit import NOTHING, Fit, Seconds
 
 SIZES_BYTES = (8192, 131_072, 1_048_576)
@@ -77,7 +77,7 @@ def _list_variants(kind: str, num_workers: int) -> list[tuple[int, int]]:
 
 def fitted(
     rounds: Sequence[Seconds], crews: Sequence[int], cores: int | None = None, transport: Transport = "gloo"
-) -> Iterator[Constant]:
+) -> Iterator[MeasuredConstant]:
     """Fit the constants so that simulated exchanges take as long as the real ones, for the worker counts in `crews`."""
 
     def fit(kinds: Sequence[str], guess: Mapping[str, float], fixed: Mapping[str, float], passes: int) -> Fit:
@@ -96,7 +96,7 @@ def fitted(
         yield from fit([kind], _guess_own_costs(kind), common.constants, passes=1).described()
 
 
-def describe_costs(fit: Fit) -> Iterator[Constant]:
+def describe_costs(fit: Fit) -> Iterator[MeasuredConstant]:
     """Yield a fit's constants as settings of hardware: `BYTE` becomes a bandwidth, and `STEP` is left out."""
     for constant in fit.described():
         if constant.name == BYTE:

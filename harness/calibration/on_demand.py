@@ -3,7 +3,7 @@
 from collections.abc import Set
 
 from harness.calibration import files, memory, other_programs, parts, twins
-from harness.calibration.constant import Constant
+from harness.calibration.constant import MeasuredConstant
 from harness.calibration.files import Stored
 from harness.calibration.storing import lock_calibration, seats, store_calibration
 from harness.records import stored_calibration
@@ -74,6 +74,6 @@ def _make_blank() -> Stored:
     machine = twins.real(None)
     default_memory = twins.option("hardware/memory/cascade_lake")
     assumed = {name: getattr(default_memory, name) for name in files.MEMORY} | PLACEHOLDERS
-    constants = {name: Constant(name, value, ASSUMED) for name, value in assumed.items()}
+    constants = {name: MeasuredConstant(name, value, ASSUMED) for name, value in assumed.items()}
     constants |= {constant.name: constant for constant in (*memory.read_sizes(machine.topology), *seats(machine))}
     return Stored(list(constants.values()), frozenset())

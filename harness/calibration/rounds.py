@@ -32,7 +32,7 @@ from harness.calibration import (
     twins,
     waking,
 )
-from harness.calibration.constant import Constant, Repetitions
+from harness.calibration.constant import MeasuredConstant, Repetitions
 from harness.calibration.deadlines import FIT_S, Deadlines, Overdue
 from harness.calibration.fit import Seconds
 from harness.records.stored_calibration import SHARED
@@ -83,7 +83,7 @@ class MeasuredRounds:
         self._is_quick = is_quick
         real_machine = twins.real(min(len(cpus), messages.MOST_WORKERS))
         # These measurements give their constants directly, without a fit: (part, subject for messages, function).
-        unfitted: list[tuple[str, str, Callable[[], Iterable[Constant]]]] = [
+        unfitted: list[tuple[str, str, Callable[[], Iterable[MeasuredConstant]]]] = [
             (parts.CACHES, "caches and spin locks", partial(memory.between_cores, topology)),
             (parts.CORES, "matmuls", partial(core.peaks, cpus[0])),
             (parts.CORES, "bandwidth", partial(bandwidth.constants, cpus)),
@@ -119,7 +119,7 @@ class MeasuredRounds:
             noun = "rounds" if len(self.times) > 1 else "round"
             self._deadlines.say(f"warning: the calibration has only {len(self.times)} {noun}, because {error}")
 
-    def constants(self, sizes: Sequence[Constant]) -> list[Constant]:
+    def constants(self, sizes: Sequence[MeasuredConstant]) -> list[MeasuredConstant]:
         """Fit and return all constants, in stages. Each stage simulates a machine with the earlier stages' constants.
 
         Args:
@@ -143,7 +143,7 @@ class MeasuredRounds:
             by_name |= self._run_fit("shared models", sharing.fitted, twin, self._is_quick)
         return list(by_name.values())
 
-    def _make_twin(self, by_name: Mapping[str, Constant]) -> Simulated:
+    def _make_twin(self, by_name: Mapping[str, MeasuredConstant]) -> Simulated:
         """Return a machine of two workers with the costs of computing and of messages that are known so far."""
         names = [name for name in by_name if not files.full_name(name).startswith(_NO_COSTS)]
         costs = {name: by_name[name].value for name in names}
@@ -178,7 +178,9 @@ class MeasuredRounds:
     def _run_measurement(self, subject: str, measure: Callable[[], Any]) -> Any:
         return self._deadlines.call(f"measuring {subject}", measure)
 
-    def _run_fit(self, subject: str, fit: Callable[..., Iterable[Constant]], *arguments: Any) -> dict[str, Constant]:
+    def _run_fit(
+        self, subject: str, fit: Callable[..., Iterable[MeasuredConstant]], *arguments: Any
+    ) -> dict[str, MeasuredConstant]:
         constants = self._deadlines.call(f"fitting the costs of {subject}", partial(fit, self.times, *arguments), FIT_S)
         return {constant.name: constant for constant in constants}
 
@@ -187,7 +189,7 @@ _passes = cache(operator_calls.recorded)
 _kernel_passes = cache(core.kernels)  # cached, since it generates a dataset
 
 
-def _measure_kernels(cpu: int) -> list[Constant]:
+def _measure_kernels(cpu: int) -> list[MeasuredConstant]:
     return _kernel_passes(cpu)()
 
 
@@ -196,7 +198,7 @@ def _time_operators(num_workers: int) -> dict[str, float]:
     return operator_calls.seconds(_passes(), num_workers)
 
 
-def _fit_operators(rounds: Sequence[Seconds], compute: Roofline) -> Iterator[Constant]:
+def _fit_operators(rounds: Sequence[Seconds], compute: Roofline) -> Iterator[MeasuredConstant]:
     """Fit the operators to the rounds that have timed them. Later rounds of a quick calibration have not."""
     return operators.fitted([times for times in rounds if times.keys() >= rounds[0].keys()], _passes(), compute)
 
@@ -212,16 +214,18 @@ def _time_loops(transport: Transport, crew: int, chosen_parts: Set[str], with_me
     return loops.seconds(twins.real(crew, transport), cases)
 
 
-def _fit_messages(rounds: Sequence[Seconds], crews: list[int], cores: int, transport: Transport) -> list[Constant]:
+def _fit_messages(
+    rounds: Sequence[Seconds], crews: list[int], cores: int, transport: Transport
+) -> list[MeasuredConstant]:
     selected = [_select_transport(times, transport) for times in rounds]
     return _name_transport(messages.fitted(selected, crews, cores, transport), transport)
 
 
-def _measure_shared_answers() -> list[Constant]:
+def _measure_shared_answers() -> list[MeasuredConstant]:
     return _name_transport(waking.answers(SHARED), SHARED)
 
 
-def _name_transport(constants: Iterable[Constant], transport: Transport) -> list[Constant]:
+def _name_transport(constants: Iterable[MeasuredConstant], transport: Transport) -> list[MeasuredConstant]:
     return [replace(constant, name=_PREFIXES[transport] + constant.name) for constant in constants]
 
 
@@ -242,7 +246,7 @@ def _time_on_one_core() -> dict[str, float]:
     return times | {prefix + case: 2 * times[case] for case in paired for prefix in _PREFIXES.values()}
 
 
-def _make_roofline(by_name: Mapping[str, Constant]) -> Roofline:
+def _make_roofline(by_name: Mapping[str, MeasuredConstant]) -> Roofline:
     """Return a `Roofline` with the measured peak flops and bandwidths, and without overheads."""
 
     def select_group(name: str) -> dict[str, float]:
@@ -260,7 +264,7 @@ def _make_roofline(by_name: Mapping[str, Constant]) -> Roofline:
     )
 
 
-def _make_memory(by_name: Mapping[str, Constant]) -> SharedMemory:
+def _make_memory(by_name: Mapping[str, MeasuredConstant]) -> SharedMemory:
     """Return the model of caches and locks that was measured, with room for two workers."""
     fields: dict[str, Any] = {name: by_name[name].value for name in files.MEMORY} | {"cores_per_socket": 2}
     return SharedMemory(**fields, pin_policy="spread", memory_policy="first_touch")

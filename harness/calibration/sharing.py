@@ -15,7 +15,7 @@ from algorithms.base import Algorithm
 from hardware.base import Hardware
 from hardware.simulated.machine import Simulated
 from harness.calibration import loops, twins
-from harness.calibration.constant import Constant
+from harness.calibration.constant import MeasuredConstant
 from harness.calibration.fit import NOTHING, Seconds
 from harness.problems.base import Problem
 
@@ -39,7 +39,7 @@ def seconds(machine: Hardware, is_quick: bool = False) -> dict[str, float]:
     return times_s
 
 
-def fitted(rounds: Sequence[Seconds], twin: Simulated, is_quick: bool = False) -> Iterator[Constant]:
+def fitted(rounds: Sequence[Seconds], twin: Simulated, is_quick: bool = False) -> Iterator[MeasuredConstant]:
     """Fit how many misses on contended lines overlap, on a simulated machine that knows all other costs of memory."""
 
     def simulated(reciprocals: Mapping[str, float]) -> Seconds:

@@ -11,7 +11,7 @@ from functools import partial
 from algorithms.parts.pipeline.schedules import GPipe, OneFOneB
 from hardware.simulated.machine import Simulated
 from harness.calibration import loops, parts, step_kinds, twins
-from harness.calibration.constant import Constant
+from harness.calibration.constant import MeasuredConstant
 from harness.calibration.fit import Seconds
 
 UNITS = 48  # the width of each hidden layer
@@ -52,7 +52,7 @@ def cases(kinds: Kinds) -> dict[str, loops.Loop]:
     return by_name
 
 
-def plain(rounds: Sequence[Seconds], twin: Simulated) -> Iterator[Constant]:
+def plain(rounds: Sequence[Seconds], twin: Simulated) -> Iterator[MeasuredConstant]:
     """Fit the costs of operators, views, passes and batches on a simulated machine with the fitted operator costs."""
 
     def simulated(costs: Mapping[str, float]) -> Seconds:  # the fit uses a backward operator's whole cost
@@ -69,7 +69,7 @@ def plain(rounds: Sequence[Seconds], twin: Simulated) -> Iterator[Constant]:
 
 def phases(
     rounds: Sequence[Seconds], twin: Simulated, libraries: Iterable[str] = PHASES, passes: int | None = None
-) -> Iterator[Constant]:
+) -> Iterator[MeasuredConstant]:
     """Fit what the phases of FSDP and the like cost beyond their operators, on a twin that knows all other costs.
 
     Args:

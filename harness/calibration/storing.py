@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from hardware.real.machine import RealMachine
 from harness.calibration import files
-from harness.calibration.constant import Constant
+from harness.calibration.constant import MeasuredConstant
 from harness.calibration.files import Stored
 from harness.records import stored_calibration
 from harness.terminal.progress import Progress
@@ -33,8 +33,8 @@ def lock_calibration(progress: Progress) -> Iterator[None]:
         yield
 
 
-def seats(machine: RealMachine) -> Iterator[Constant]:
+def seats(machine: RealMachine) -> Iterator[MeasuredConstant]:
     """Yield the numbers of sockets, cores per socket and cores that workers use."""
     layout = machine.topology.find_layout(machine.workers_offered)
     for name, count in zip(SEATS, layout, strict=True):
-        yield Constant(name, count, f"for the {layout.cores} workers of hardware=cpu")
+        yield MeasuredConstant(name, count, f"for the {layout.cores} workers of hardware=cpu")

@@ -59,7 +59,7 @@ def _build_protocol(transport: Transport) -> Protocol:
 
 
 def changed(machine: Simulated, constants: Mapping[str, float]) -> Simulated:
-    """Return a copy of a machine with some constants replaced, which are named as in `Constant.name`."""
+    """Return a copy of a machine with some constants replaced, by their dotted names."""
     changes: dict[str, dict[str, Any]] = defaultdict(dict)  # the new fields of each part of the machine
     for name, value in constants.items():
         part, field, *keys = full_name(name).split(".")  # in compute.flops_per_s.float32, the last word is a dict's key

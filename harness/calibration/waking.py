@@ -14,7 +14,7 @@ from algorithms.base import Algorithm, Baseline
 from hardware.base import Hardware
 from hardware.real.transport.choice import Transport
 from harness.calibration import loops, step_kinds, steps, twins
-from harness.calibration.constant import Constant
+from harness.calibration.constant import MeasuredConstant
 from harness.core.worker import Worker
 from harness.environment.system import leave_real_time_policy
 from harness.problems.base import Problem
@@ -78,23 +78,25 @@ class Answers(Algorithm):
             answered.wait()
 
 
-def found(machine: Hardware) -> Iterator[Constant]:
+def found(machine: Hardware) -> Iterator[MeasuredConstant]:
     """Yield the mean times that a machine's workers take to start, to leave a barrier and to warm up."""
     problem = twins.small_network(hidden_layers=1, units=steps.UNITS)
     measured = twins.measured(machine, Beginning(learning_rate=1.0, batch_size=1), problem, samples=loops.ENDLESS)
-    yield Constant("start_s", measured["start_s_mean"], "mean, of processes asleep when the clock starts")
-    yield Constant("meeting_s", measured["meeting_s_mean"], "mean, of processes that arrive at once")
-    yield Constant("warm_up_s", measured["warm_up_s_mean"], f"{WARM} steps of a small model, minus the next {WARM}")
+    yield MeasuredConstant("start_s", measured["start_s_mean"], "mean, of processes asleep when the clock starts")
+    yield MeasuredConstant("meeting_s", measured["meeting_s_mean"], "mean, of processes that arrive at once")
+    yield MeasuredConstant(
+        "warm_up_s", measured["warm_up_s_mean"], f"{WARM} steps of a small model, minus the next {WARM}"
+    )
 
 
-def answers(transport: Transport = "gloo") -> Iterator[Constant]:
+def answers(transport: Transport = "gloo") -> Iterator[MeasuredConstant]:
     """Measure how long a computing worker keeps its background activity from running on its core."""
     problem = twins.small_network(hidden_layers=1, units=steps.UNITS)
     measured = twins.measured(twins.real(2, transport), Answers(learning_rate=1.0, batch_size=1), problem)
     waits_s = measured["waits_s_mean"]
     computes_s = measured["computes_s_mean"]
     how = f"answers take {computes_s:.2g} s from a worker that computes, {waits_s:.2g} s from one that waits"
-    yield Constant("protocol.slice_s", max(0.0, computes_s - waits_s), how)
+    yield MeasuredConstant("protocol.slice_s", max(0.0, computes_s - waits_s), how)
 
 
 def _time_turns(worker: Worker, turn: loops.Turn, times: int) -> list[float]:

@@ -9,7 +9,7 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from harness.calibration.constant import Constant, warning
+from harness.calibration.constant import MeasuredConstant, warning
 from harness.commands.calibrate_cluster import run_cluster_calibration
 from harness.environment.devices import hide_devices
 from harness.environment.ending import leave
@@ -82,7 +82,7 @@ def _calibrate_memory(output: Path, name: str) -> int:
     require(name.isidentifier(), "--name", "must be a name of letters, digits and underscores", name)
     check_folder(output)  # refuse a bad folder before anything is measured
     topology = put_idle_cores_first(read_topology().choose_cores().group_nodes())
-    constants = list[Constant]()
+    constants = list[MeasuredConstant]()
     memory.pairs(topology)  # refuses a machine with one core
     memory.check_system()
     parts = {"caches and locks": partial(memory.constants, topology)}
@@ -103,7 +103,7 @@ def _calibrate_memory(output: Path, name: str) -> int:
     return 0
 
 
-def _print_constant(constant: Constant) -> None:
+def _print_constant(constant: MeasuredConstant) -> None:
     value = constant.value if isinstance(constant.value, int) else f"{constant.value:.3g}"
     spread = "" if constant.spread is None else f"{100 * constant.spread:.0f} %"
     print(f"{constant.name:22s} {value!s:>10s} {spread:>6s}  {constant.how}", flush=True)

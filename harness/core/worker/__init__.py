@@ -35,7 +35,7 @@ from harness.core.measuring.tally import Tally
 from harness.core.program.program import Program
 from harness.core.worker.asynchronous import Asynchronous
 from harness.core.worker.kernels import KernelRunner
-from harness.core.worker.memory import SharedMemory
+from harness.core.worker.memory import WorkerMemory
 from harness.core.worker.observing.model_watch import ModelWatch
 from harness.core.worker.observing.shards import Observed, Part
 from harness.core.worker.parts import build_parts
@@ -126,7 +126,7 @@ class Worker:
         times = Decisions("times", "reads the clock", *recording)  # the readings of the clock
         self._synchronization = Synchronization(place, self.num_workers)
         self._compile_pauses = CompilePauses(place, [rank for rank in range(self.num_workers) if rank != self.rank])
-        self.memory = SharedMemory(place)
+        self.memory = WorkerMemory(place)
         self.progress = WorkerProgress(place)
         self.kernels = KernelRunner(place, program, self.sampler, self._synchronization, self._observer)
         self.asynchronous = Asynchronous(place, sources, turns, self._synchronization)

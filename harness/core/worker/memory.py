@@ -9,7 +9,7 @@ from harness.errors import require
 from harness.kernels.merge import check_mergeable
 
 
-class SharedMemory:
+class WorkerMemory:
     """The memory of the machine, as one worker sees it.
 
     Attributes:

@@ -14,7 +14,7 @@ from quick_calibration import measure_here, measure_quickly_apart, needs_two_cor
 
 from hardware.real.cores.topology import Core, Topology
 from harness.calibration import everything, exchange_kinds, files, loops, twins
-from harness.calibration.constant import Constant
+from harness.calibration.constant import MeasuredConstant
 from harness.commands.calibrate import main
 from harness.errors import UserError
 from harness.records import stored_calibration
@@ -31,7 +31,7 @@ def constants(node, prefix=""):
         if isinstance(value, dict):
             yield from constants(value, f"{prefix}{key}.")
         else:
-            yield Constant(re.sub(r"^(memory|compute|machine)\.", "", f"{prefix}{key}"), value, "stored")
+            yield MeasuredConstant(re.sub(r"^(memory|compute|machine)\.", "", f"{prefix}{key}"), value, "stored")
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from worlds import by_hand, clean_environment, free_port
 from experiments.benchmarks.cluster_twin import run_on_hosts
 from hardware.real.namespaces import Links, connected
 from harness.calibration import cluster, cluster_files, files, link, loops, messages, rounds, twins
-from harness.calibration.constant import Constant
+from harness.calibration.constant import MeasuredConstant
 from harness.commands.calibrate_cluster import _print_results
 from harness.errors import UserError
 from harness.runner.advice.twin_command import summarize_twin
@@ -29,7 +29,7 @@ SHORT = ["algorithm=all_reduce", "problem=digits_mlp", "budget.steps=2", "baseli
 
 
 def write_lab(folder: Path, name: str = "lab") -> list[Path]:
-    of_link = [Constant(key, value, "known") for key, value in LINK.items()]
+    of_link = [MeasuredConstant(key, value, "known") for key, value in LINK.items()]
     of_host = files.read_stored(ROOT / "tests/support/calibration.yaml").constants
     return cluster_files.write_cluster(folder, name, "a processor", of_link, of_host)
 
@@ -119,7 +119,7 @@ def test_operators_are_timed_on_no_more_workers_than_there_are_cores(monkeypatch
 
 @pytest.mark.parametrize(("spread", "error", "warns"), [(0.01, -0.05, False), (0.3, -0.05, True), (0.01, -0.25, True)])
 def test_an_unsteady_or_badly_fitted_link_gets_a_warning(capsys, spread, error, warns):
-    constants = {key: Constant(key, value, "known", spread) for key, value in LINK.items()}
+    constants = {key: MeasuredConstant(key, value, "known", spread) for key, value in LINK.items()}
     _print_results(cluster.ClusterResults(constants, error, []), Path("study"), "lab")
     printed = capsys.readouterr().out
     assert "(20.0 Mb/s)" in printed and "80 us" in printed

@@ -7,7 +7,7 @@ from quick_calibration import measure_here, measure_quickly, needs_two_cores
 
 from hardware.real.cores.topology import Core, Topology, read_topology
 from harness.calibration import core, files, memory, mutex_timing
-from harness.calibration.constant import Constant, repeated, warning
+from harness.calibration.constant import MeasuredConstant, repeated, warning
 from harness.commands.calibrate import main
 from harness.environment.system import allowed_cpus
 from harness.errors import UserError
@@ -134,7 +134,7 @@ def test_repeated_constants_are_medians_with_their_spread():
         value = next(values)
         if value is None:
             raise UserError("no core slept")
-        yield Constant("lock_s", value, f"as {value}")
+        yield MeasuredConstant("lock_s", value, f"as {value}")
 
     (constant,) = repeated(measure, 4)
     assert (constant.value, constant.how) == (1.5, "as 1.5") and constant.spread == pytest.approx(0.5 / 1.5)
@@ -152,16 +152,18 @@ def test_it_is_an_error_if_no_repetition_is_valid():
 
 def test_constants_that_repetitions_disagree_on_are_named():
     steady, noisy, once = (
-        Constant("wake_s", 1.0, "", 0.05),
-        Constant("lock_s", 1.0, "", 0.6),
-        Constant("sockets", 1, ""),
+        MeasuredConstant("wake_s", 1.0, "", 0.05),
+        MeasuredConstant("lock_s", 1.0, "", 0.6),
+        MeasuredConstant("sockets", 1, ""),
     )
     assert warning([steady, once]) == ""
     assert "repetitions of lock_s often differ by more than 30 %" in warning([steady, noisy, once])
 
 
 def test_constants_of_a_poor_fit_are_named():
-    good, bad = (Constant(name, 1.0, "", 0.05, misfit) for name, misfit in (("latency_s", 0.05), ("setup_s", 0.4)))
+    good, bad = (
+        MeasuredConstant(name, 1.0, "", 0.05, misfit) for name, misfit in (("latency_s", 0.05), ("setup_s", 0.4))
+    )
     assert warning([good]) == ""
     assert "predictions of setup_s are off by more than 15 %" in warning([good, bad])
     assert (

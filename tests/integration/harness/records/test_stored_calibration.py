@@ -21,7 +21,7 @@ from hardware.simulated.costs import phases
 from hardware.simulated.costs.compute import Roofline
 from harness.calibration import everything, files, on_demand, other_programs, parts, storing, twins
 from harness.calibration import in_use as calibrating
-from harness.calibration.constant import Constant
+from harness.calibration.constant import MeasuredConstant
 from harness.compare.reading.labels import differing
 from harness.compare.reading.settings import settings
 from harness.environment.system import allowed_cpus
@@ -61,7 +61,7 @@ def machine(cache, monkeypatch):
             gloo = [each for each in constants if each.name.startswith(("network.", "protocol."))]
             constants = [
                 *constants,
-                *(Constant(f"shared_memory.{each.name}", each.value / 10, "made up") for each in gloo),
+                *(MeasuredConstant(f"shared_memory.{each.name}", each.value / 10, "made up") for each in gloo),
             ]
         storing.store_calibration(files.Stored(constants, earlier.parts | lacking, found.is_busy))
 
