@@ -73,6 +73,20 @@ def test_settings_of_undefined_types_keep_their_values_and_the_others_their_rule
     assert "optimizer@outer: sgd" in (write_option(module.Outer, tmp_path, None) / "algorithm/Outer.yaml").read_text()
 
 
+@pytest.mark.parametrize("hint", ["Table | None", "csv.reader[str]"])
+def test_a_setting_whose_type_cannot_be_evaluated_keeps_its_value(load, hint):
+    module = load(f"""
+import csv, dataclasses
+lazy from not_installed import Table
+
+@dataclasses.dataclass(frozen=True)
+class Settings:
+    source: {hint}
+""")
+    node = OmegaConf.create({"_target_": "users_code.Settings", "source": None})
+    assert build(node, "algorithm") == module.Settings(None)
+
+
 def test_a_users_type_that_is_named_like_a_part_stays_a_plain_setting(load, tmp_path):
     module = load("""
 import dataclasses, enum, typing, twinclock
