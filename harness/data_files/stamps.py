@@ -163,8 +163,11 @@ def has_changed(then: str, now: str, has_moved: bool = False) -> bool:
             return True
         if has_whole_content(then) and has_whole_content(now):  # only then do equal hashes prove equal content
             return False
-    if digest_then and digest_now:  # moved files have new time stamps, so then only a digest's first hash counts
-        return digest_then[0] != digest_now[0] if has_moved else digest_then != digest_now
+    if digest_then and digest_now:
+        # The second hash is of time stamps. It says nothing about moved files, and nothing new about untouched ones.
+        if has_moved or times_then == times_now:
+            return digest_then[0] != digest_now[0]
+        return digest_then != digest_now
     return times_then != times_now and not has_moved
 
 
