@@ -1,5 +1,5 @@
 # @package _global_
-# The study of the tutorial: problem=mnist1d until its target, with a short history, since evaluations take as long as the training.
+# A study for comparing algorithms: problem=mnist1d until its target, with a short history, since evaluations take as long as the training.
 defaults:
   - override /problem: mnist1d
   - override /algorithm: ddp

@@ -1,4 +1,4 @@
 # @package _global_
-# Another name for experiment=digits_adamw. The tutorial uses experiment=mnist1d.
+# Another name for experiment=digits_adamw.
 defaults:
   - digits_adamw

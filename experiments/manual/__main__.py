@@ -34,7 +34,6 @@ KINDS = ("real", "virtual", "plan")
 HEADINGS = {  # by the name of a picture: how the heading of its figure begins in a report
     "speedup_over_period": "Speedup over period",
     "speedup_over_bandwidth": "Speedup over bandwidth",
-    "speedup_over_learning_rate": "Speedup over learning",
     "efficiency_plane": "Where a speedup comes from",
     "real_and_simulated": "Loss over run time",
     "time_shares": "Where the time goes",

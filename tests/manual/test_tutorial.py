@@ -12,6 +12,8 @@ TWINCLOCK = "import sys; sys.argv[0] = 'twinclock'; from twinclock_imports.own_p
 NUMBER = re.compile(r"(?<![\w.=])[-+]?\d[\d,]*(?:\.\d+)?")
 TIME = re.compile(r"([\d.]+) virtual ms")
 THROUGHPUT = re.compile(r" = ([\d.]+) ?x")
+GAIN = re.compile(r"it is ([\d.]+)x as fast as one worker")
+SEARCHED = "experiment=mine"
 STUDY = "experiment=mnist1d"
 # By guide: a target that mnist1d reaches early.
 EASY = {"algorithms": 2.0, "compare": 2.25, "tune": 2.25, "wandb": 2.25}
@@ -23,28 +25,19 @@ def numbers(pattern, text):
 
 
 def assert_as_shown(printed, example):
-    """Compare virtual figures. Another processor rounds otherwise, so a run may reach its target a step or two later.
+    """Compare virtual figures. Another processor rounds otherwise, so a run may reach its target at another step.
 
-    The noisy loss of mnist1d may then cross it as far away as with another seed, so only the throughput counts there.
+    A search may then choose other settings, so a sweep is judged by its throughput, and a tuning by its gain.
     """
-    if "problem=mine" in example.commands:
-        assert "local_sgd on 4 workers" in printed, printed
-    elif is_grid(example):
-        assert re.search(r"^1 +local_sgd", printed, re.M), printed
-    elif STUDY in example.commands or example.shown.startswith("ranking of mnist1d"):
+    if example.commands.startswith("twinclock tune"):
+        (speedup,) = numbers(GAIN, printed)
+        assert speedup > 1.5, printed
+    elif SEARCHED in example.commands:
         found, shown = (sorted(numbers(THROUGHPUT, each)) for each in (printed, example.shown))
         assert found == pytest.approx(shown, rel=0.1), printed
     else:
         assert NUMBER.sub("", printed).split() == NUMBER.sub("", example.shown).split()
         assert numbers(NUMBER, printed) == pytest.approx(numbers(NUMBER, example.shown), rel=0.1), printed
-
-
-def is_grid(example):
-    return STUDY in example.commands and "algorithm.learning_rate=" in example.commands
-
-
-def is_long(example):
-    return is_grid(example) or "problem=mine" in example.commands
 
 
 def type_in(folder, *arguments):
@@ -57,13 +50,13 @@ def type_in(folder, *arguments):
 def follow(name, folder, is_short=False):
     """Run the examples of a page in turn, compare their output with the page's, and return it.
 
-    A short pass leaves out the grids and the search, and gives the study an easy target with the same throughput.
+    A short pass runs only the first and the last example.
     """
     write_files(page(name), folder)
+    shown = examples(page(name))
     printed = []
-    for example in (each for each in examples(page(name)) if not (is_short and is_long(each))):
-        easier = ["target.loss=2.0"] if is_short and STUDY in example.commands else []
-        *_, output = (type_in(folder, *arguments, *easier) for arguments in example.arguments(folder))
+    for example in [shown[0], shown[-1]] if is_short else shown:
+        *_, output = (type_in(folder, *arguments) for arguments in example.arguments(folder))
         printed.append(example.excerpt(output))
         assert len(printed[-1].splitlines()) == len(example.shown.splitlines()), output
         if example.kind == "virtual":
@@ -75,7 +68,7 @@ def follow(name, folder, is_short=False):
 @pytest.mark.parametrize("is_short", [True, False], ids=["short", "whole"])
 def test_the_tutorial_prints_what_it_shows(is_short, tmp_path):
     printed = follow("docs/tutorial.md", tmp_path, is_short)
-    assert len(printed) == page("docs/tutorial.md").count("```sh\ntwinclock") - 3 * is_short
+    assert len(printed) == (2 if is_short else page("docs/tutorial.md").count("```sh\ntwinclock"))
     assert list(tmp_path.glob("runs/wandb/offline-run-*/*.wandb"))
 
 

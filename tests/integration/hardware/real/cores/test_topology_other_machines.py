@@ -69,11 +69,10 @@ def test_the_first_command_reaches_its_target_on_a_twin(tmp_path, cores):
     assert "reached after" in command("algorithm=hogwild", *twin, *short, runs_dir=tmp_path).stdout
 
 
-def test_global_batches_of_the_tutorial_do_not_grow_with_the_machine(machine):
-    machine(64)
+def test_global_batches_of_the_tutorial_do_not_grow_with_the_machine():
     lines = [line for line in shown("docs/tutorial.md") if "hardware=cpu" in line]
-    first_jobs = [[word.partition(",")[0] for word in shlex.split(line) if word != "-m"] for line in lines]
-    assert {setup(*job).num_workers for job in first_jobs} == {2}
+    assert lines
+    assert all("hardware.num_workers=2" in shlex.split(line) for line in lines)
 
 
 @pytest.mark.parametrize(("quota", "threads", "processes"), [(None, 64, 8), (2.0, 2, 2), (0.5, 1, 1)])
