@@ -59,12 +59,10 @@ class WatchedParameters:
         self._models: list[WeakValueDictionary[str, nn.Module]] = []
         self._seen = WeakKeyDictionary[nn.Module, list[_InitialParameter]]()  # the records that `begin` has made
         self._copies: list[_InitialParameter] = []  # the records that `add_copies` has made
-        self._guarded: dict[
-            int, _InitialParameter
-        ] = {}  # by id, the parameters to which a write would be lost, and is refused
-        self._aliases: list[
-            tuple[_InitialParameter, torch.Tensor]
-        ] = []  # the results of `parameter.data` since the last check
+        # By id, the parameters to which a write would be lost, and is refused.
+        self._guarded: dict[int, _InitialParameter] = {}
+        # The results of `parameter.data` since the last check.
+        self._aliases: list[tuple[_InitialParameter, torch.Tensor]] = []
         self._checksums: dict[int, int] = {}  # the initial checksums of the guarded frozen parameters, by id
 
     @contextmanager

@@ -26,9 +26,8 @@ def own_id(run: ComparedRun) -> str | None:
 def attach_baselines(runs: Sequence[ComparedRun]) -> list[ComparedRun]:
     """Return one problem's runs at their median times, with both of their baselines."""
     reader = BaselineReader(runs)
-    converted: dict[
-        tuple, ComparedRun | None
-    ] = {}  # by id and timing, since the jobs of a sweep hold copies of one baseline
+    # The keys are ids and timings, since the jobs of a sweep hold copies of one baseline.
+    converted: dict[tuple, ComparedRun | None] = {}
 
     def find_baseline(run: ComparedRun, baseline_id: str | None) -> ComparedRun | None:
         if baseline_id is None:
