@@ -320,8 +320,10 @@ def nearest(word: str, names: Sequence[str]) -> str:
     >>> names = ["learning_rate", "batch_size", "delay"]
     >>> nearest("dealy", names), nearest("lr", names), nearest("colour", names)
     ('delay', 'learning_rate', '')
+    >>> nearest("adamW", ["adam", "adamw"])
+    'adamw'
     """
-    if close := difflib.get_close_matches(word, names, n=1):
+    if close := difflib.get_close_matches(word.lower(), names, n=1):
         return close[0]
     for name in names:
         if word == "".join(part[:1] for part in name.split("_")):  # the user has typed the name's initials

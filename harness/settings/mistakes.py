@@ -133,6 +133,8 @@ def _explain_unknown_override(key: str, cause: BaseException | None) -> str:
     """Return a message for an override of a key that the configuration lacks, with the key that may be meant."""
     parent = getattr(cause, "parent_node", None)
     name = key.rpartition(".")[-1]
+    if "@experiment." in key:  # an experiment's file overrides a group, and Hydra has put the file under its own name
+        return "the file of this experiment lacks its first line: begin it with `# @package _global_`"
     if not isinstance(parent, DictConfig):
         return unknown_key(key, name, [])
     if "." not in key:

@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from commands import python
+from commands import command, python
 from pages import ROOT, page
 
 from experiments.manual.examples import Example, examples, write_files
@@ -70,6 +70,13 @@ def test_the_tutorial_prints_what_it_shows(is_short, tmp_path):
     printed = follow("docs/tutorial.md", tmp_path, is_short)
     assert len(printed) == (2 if is_short else page("docs/tutorial.md").count("```sh\ntwinclock"))
     assert list(tmp_path.glob("runs/wandb/offline-run-*/*.wandb"))
+
+
+def test_the_tutorials_experiment_without_its_first_line_gets_the_fix(tmp_path):
+    write_files(page("docs/tutorial.md").replace("# @package _global_\n", ""), tmp_path)
+    done = command("--config-dir", "my_study", "experiment=mine", "algorithm=ddp", cwd=tmp_path, as_typed=True)
+    assert done.returncode == 1
+    assert "begin it with `# @package _global_`" in done.stderr
 
 
 @pytest.mark.slow
