@@ -23,11 +23,10 @@ from harness.core.program.program import Program
 from harness.core.serialization.codec import Decoder, NoData, encode
 from harness.errors import UserError
 from harness.problems.base import Problem
-from harness.rules import hints_of
 
 COMPONENTS = ("algorithm", "problem", "data")  # the fields of `Program` that every rank builds itself
 # The types of the fields of `Program` that rank 0 sends, by name.
-SENT = {name: hint for name, hint in hints_of(Program).items() if name not in (*COMPONENTS, "savings", "timed_as")}
+SENT = {field.name: field.type for field in fields(Program) if field.name not in (*COMPONENTS, "savings", "timed_as")}
 HIDDEN = "#"  # the prefix of a hashed string; strings are hashed since they may be secrets
 ALIKE = "give all ranks the same command line, environment variables, YAML files and data"
 

@@ -1,7 +1,5 @@
 """The program that hardware executes. The whole object is sent to every worker."""
 
-from __future__ import annotations  # else a field's annotation would resolve its lazy import
-
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -107,7 +105,7 @@ class Program:
         pools_statistics: whether the model has running statistics, and the workers see different data for them.
     """
 
-    algorithm: Algorithm
+    algorithm: "Algorithm"  # noqa: UP037  # without quotes, the field would resolve the lazy import
     problem: Problem
     data: DataPolicy
     seed: int
