@@ -44,7 +44,8 @@ def test_a_run_resumes_once_its_object_is_saved_again(tmp_path, request):
         return nn.functional.cross_entropy(outputs, targets)
 
     objects = {"model": nn.Linear(3, 2), "dataset": TensorDataset(torch.randn(128, 3), torch.arange(128) % 2)}
-    settings = *SMALL, "checkpoint.every_epochs=1", "checkpoint.keep=1", f"runs_dir={tmp_path}"
+    rate = "algorithm.learning_rate=0.1"  # a search might choose another rate for each budget
+    settings = *SMALL, rate, "checkpoint.every_epochs=1", "checkpoint.keep=1", f"runs_dir={tmp_path}"
     whole = twinclock.run(*settings, "budget.epochs=3", **objects, loss=loss).model
     folder = twinclock.run(*settings, "budget.epochs=2", **objects, loss=loss).folder
     (path,) = tmp_path.glob("objects/loss-*.pt")
