@@ -1,7 +1,6 @@
 """A run that is stopped keeps the weights of its last evaluation, and leaves no process behind."""
 
 import os
-import runpy
 import signal
 import time
 from types import SimpleNamespace
@@ -73,7 +72,9 @@ def wait_until(condition):
 
 
 def assert_weights_are_those_of_the_last_row(folder):
-    inputs, labels = runpy.run_path(folder / "study/script.py")["dataset"]().tensors
+    names = {}
+    exec(CODE, names)  # not the study's script, which may replace functions of the harness
+    inputs, labels = names["dataset"]().tensors
     model = torch.nn.Linear(4, 4)
     model.load_state_dict(load_file(folder / "run/model.safetensors"))
     row = Record(folder / "run").rows()[-1]
