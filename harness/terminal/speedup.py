@@ -9,6 +9,7 @@ from harness.terminal.numbers import format_estimate, written
 AGE = "speedup/baseline_age_s"
 FAIR = "for a fair comparison: "  # in the fix of a caveat, the command that tunes the run follows these words
 RATE_SOURCE = "run/rate_source"  # who has chosen the learning rate: "user", "problem", "search" or "guess"
+BATCH_SOURCE = "run/batch_source"  # who has chosen the batch size: "user" or "search"; stored runs may lack it
 NOTABLE_MARGIN = 0.12  # the first line leaves out a narrower interval, unless it includes 1
 EXACT_MARGIN = 0.01  # only a number with a smaller margin gets three digits
 

@@ -26,6 +26,7 @@ from harness.compare.ranking.rows import RankingTable
 from harness.compare.reading.options import name_optimizer
 from harness.compare.reading.settings import WORKERS
 from harness.compare.text.columns import format_factor, list_factors
+from harness.compare.text.given_settings import AT_YOUR_RATE, name_baseline
 from harness.compare.text.regions import describe_condition, describe_region, list_varied_settings
 from harness.compare.text.sentences import (
     ONE_WORKER,
@@ -103,19 +104,20 @@ def _conclude_clock(table: RankingTable, kind: str) -> dict[str, str]:
         varied = list_varied_settings([recommendation.contest for recommendation in recommendations])
         place += f" {describe_condition(table.design, {name: main.contest.condition[name] for name in varied})}"
     runs = [run for line in main.contest.lines for run in line.cell.runs]
-    if table.key == TARGET and any(has_users_rate(run.summary) for run in runs):
-        place += " and at your learning rate" if len(recommendations) > 1 else " at your learning rate"
+    choice = _describe_miss(table, main) if main.contest.key == THROUGHPUT else _describe_choice(table, main)
+    if table.key == TARGET and any(has_users_rate(run.summary) for run in runs) and AT_YOUR_RATE not in choice:
+        place += f" and {AT_YOUR_RATE}" if len(recommendations) > 1 else f" {AT_YOUR_RATE}"
     blown_up = {"blown up": _describe_blown_up(table, kind)}
     if main.contest.key == THROUGHPUT:
-        return {"choice": f"{place}, {_describe_miss(main)}", "losers": _describe_choice(table, main), **blown_up}
-    clauses = {"choice": f"{place}, {_describe_choice(table, main)}", "equals": _describe_equals(main)}
+        return {"choice": f"{place}, {choice}", "losers": _describe_choice(table, main), **blown_up}
+    clauses = {"choice": f"{place}, {choice}", "equals": _describe_equals(main)}
     clauses["workers"] = _describe_more_workers(main)
     if len(recommendations) > 1:
         return clauses | {"settings": _describe_winners(recommendations)} | blown_up
     return clauses | {"losers": _describe_losers(main)} | blown_up
 
 
-def _describe_miss(recommendation: Recommendation) -> str:
+def _describe_miss(table: RankingTable, recommendation: Recommendation) -> str:
     """Return what follows if no cell has held the target in all its runs."""
     contest = recommendation.contest
     held = "reached and kept the target" if any(line.lost for line in contest.lines) else "reached the target"
@@ -124,7 +126,7 @@ def _describe_miss(recommendation: Recommendation) -> str:
     if contest.lines[-1].is_invalid:  # invalid cells are ranked last
         held += " in a valid time"
     if contest.result.is_led_by_baseline and not contest.result.duels:
-        return f"nothing beats {ONE_WORKER}, which alone {held}"
+        return f"nothing beats {name_baseline(table, contest.lines[0])}, which alone {held}"
     return f"no row {held}, so only throughput is compared"
 
 
@@ -152,14 +154,14 @@ def _describe_choice(table: RankingTable, recommendation: Recommendation) -> str
         return f"{choice}: {_describe_result(table, best)}{marks}"
     speedup = _describe_speedups([best], contest.key) + marks
     if recommendation.beats_baseline(best):
-        return f"{choice}: it is {speedup} as fast as {ONE_WORKER}"
+        return f"{choice}: it is {speedup} as fast as {name_baseline(table, best)}"
     # A slower cell may still beat its own baseline, if that is slower too. One that stopped early may yet win.
     if contest.races or any(map(recommendation.beats_baseline, contest.finishers)):
         return f"the fastest so far, {leader}, has {speedup} the speed of {ONE_WORKER}"
     if verdict.outcome == UNDECIDED and verdict.lead.value > 1:
         return f"{leader} has {speedup} the speed of {ONE_WORKER}, but these runs do not confirm that it is faster"
     beats = "beats" if verdict.outcome == LOST else "clearly beats"
-    return f"nothing {beats} {ONE_WORKER}: {leader} has {speedup} its speed"
+    return f"nothing {beats} {name_baseline(table, best)}: {leader} has {speedup} its speed"
 
 
 def _describe_optimizer(design: Design, line: RankedLine) -> str:

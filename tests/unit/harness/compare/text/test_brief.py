@@ -215,7 +215,8 @@ def test_only_a_sweep_at_the_users_rate_says_so_and_urges_a_tuning(tmp_path, cap
         tuning = {"speedup__tune_command": command, "speedup__baseline_tuned": False}
         study.add("ddp", 1 / workers, workers=workers, run__rate_source=source, **tuning)
     ending = read_ending(tmp_path, capsys)
-    assert ("On sim_numa2 at your learning rate, use" in ending) == (source == "user")
+    assert "On sim_numa2, use" in ending
+    assert ("as one worker at your learning rate." in " ".join(ending.split())) == (source == "user")
     assert ("next        twinclock tune hardware.num_workers=2,4" in ending) == (source == "user")
     assert ("baseline=tuned" in repr(study.compare())) == (source == "user")
 
