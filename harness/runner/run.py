@@ -28,13 +28,17 @@ from harness.runner.resume.unfinished import record_stray_interrupt
 from harness.runner.setup import Setup
 from harness.runner.twin.measuring import add_own_steps
 from harness.terminal.console import Terminal
-from harness.terminal.progress import Progress
+from harness.terminal.progress import Progress, Relay
 
 Train = Callable[[Setup, RunInfo, Progress, Curves], Outcome]
 
 
 def run_config(
-    config: DictConfig, screen: Console | None = None, resumes: bool = False, train: Train | None = None
+    config: DictConfig,
+    screen: Console | None = None,
+    resumes: bool = False,
+    train: Train | None = None,
+    relay: Relay | None = None,
 ) -> Summary:
     """Do one run, with its baselines, leave its record in Hydra's output directory, and return its summary.
 
@@ -43,12 +47,13 @@ def run_config(
         resumes: whether to continue the run in that directory, as the setting `resume` does. A run with checkpoints
             also continues if its command is repeated (docs/guides/checkpoints.md).
         train: takes the place of `train_and_evaluate`, for a job that may reuse the training of another.
+        relay: passes the progress of a job on to its sweep.
 
     Raises:
         TwinclockError: if the run fails; the record then has the error and the results up to it.
     """
     console = Terminal()
-    progress = Progress(console, screen=screen)
+    progress = Progress(console, screen=screen, relay=relay)
     with open_run_folder(config, resumes, console) as folder:
         with take_turn_to_load(config), show_phases(lambda name: progress.phase(name, 100, of="%", rate="")):
             setup = build_setup(config)  # 1. build

@@ -6,19 +6,33 @@ There is no background thread: the display is redrawn only on an update, so that
 import math
 import re
 import time
+from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import Any
+from typing import Any, override
 
-from rich.console import Console
+from rich.console import Console, RenderableType
 from rich.progress import BarColumn, TextColumn
 from rich.progress import Progress as RichBar
+from rich.text import Text
 
 REFRESH_S = 0.25  # the time between two redraws of a bar
 LINE_S = 10.0  # the time between two lines, without a terminal
 STALLS_S = 30.0  # a phase reports a stall after this long without progress; workers may be deadlocked
 LASTS_S = 1.0  # without a terminal, a shorter phase prints nothing
+
+
+class Relay(ABC):
+    """Passes the progress of a run that prints to a log on to the output that the user sees."""
+
+    @abstractmethod
+    def show(self, describe: Callable[[], str]) -> None:
+        """Pass on the line that `describe` returns, if one is due. Every update calls this, so it must be cheap."""
+
+    @abstractmethod
+    def announce(self, sentence: str) -> None:
+        """Pass on a sentence at once."""
 
 
 class Progress:
@@ -28,19 +42,38 @@ class Progress:
         console: the console to print to, in the parent process.
         clock: returns the host time in seconds.
         screen: a terminal for the bars, if `console` is a log file; else None.
+        relay: gets the progress and the announcements too, if the run is a job of a sweep; else None.
     """
 
     def __init__(
-        self, console: Console, clock: Callable[[], float] = time.monotonic, screen: Console | None = None
+        self,
+        console: Console,
+        clock: Callable[[], float] = time.monotonic,
+        screen: Console | None = None,
+        relay: Relay | None = None,
     ) -> None:
         self._console = console
         self._screen = screen
         self._clock = clock
+        self._relay = relay
         self._phase: _Phase | None = None
+        self._bar: _DetailedBar | None = None
 
     def say(self, sentence: str) -> None:
         """Print a line. Any thread may call this."""
         self._console.print(sentence, markup=False, highlight=False, soft_wrap=True)
+
+    def announce(self, sentence: str) -> None:
+        """Print a line. A sweep on this host also shows the first one that any of its jobs announces, at once."""
+        self.say(sentence)
+        if self._relay is not None:
+            self._relay.announce(sentence)
+
+    def show_detail(self, line: str) -> None:
+        """Show a line under the current bar, if there is one; "" removes the line. Any thread may call this."""
+        if self._bar is not None and line != self._bar.detail:
+            self._bar.detail = line
+            self._bar.refresh()
 
     def show_loss(self, loss: float) -> None:
         """Show this training loss in the current phase, from its next update on."""
@@ -73,8 +106,14 @@ class Progress:
         terminal = self._screen or (self._console if self._console.is_interactive else None)
         display = self._show_bar(phase, terminal) if terminal else self._show_lines(phase)
         with display as draw:
+
+            def update(done: int) -> None:
+                phase.update(done, draw)
+                if self._relay is not None:
+                    self._relay.show(phase.line)
+
             try:
-                yield lambda done: phase.update(done, draw)
+                yield update
             finally:
                 phase.ended = True
                 draw()
@@ -87,7 +126,8 @@ class Progress:
         columns = (label_column, BarColumn(bar_width=20), TextColumn("{task.fields[text]}", markup=False))
         redirects = self._screen is None  # if the bar has a screen of its own, other output goes to the log
         options: dict[str, Any] = {"redirect_stdout": redirects, "redirect_stderr": redirects}
-        with RichBar(*columns, console=terminal, auto_refresh=False, transient=not redirects, **options) as bar:
+        with _DetailedBar(*columns, console=terminal, auto_refresh=False, transient=not redirects, **options) as bar:
+            self._bar = bar
             task = bar.add_task(phase.label, total=phase.total if phase.total < math.inf else None, text=phase.text())
             phase.due_s += REFRESH_S
 
@@ -107,7 +147,19 @@ class Progress:
             return
         phase.due_s = phase.elapsed_s() + LINE_S
         phase.drawn.append(phase.done)
-        self.say(f"{phase.label}: {phase.text()}")
+        self.say(phase.line())
+
+
+class _DetailedBar(RichBar):
+    """A bar that may have a line of text under it."""
+
+    detail = ""
+
+    @override
+    def get_renderables(self) -> Iterable[RenderableType]:
+        yield from super().get_renderables()
+        if self.detail:
+            yield Text(self.detail)
 
 
 class _Phase:
@@ -142,6 +194,10 @@ class _Phase:
         self.done = int(min(done, self.total))  # workers may claim slightly more than the budget
         if self.elapsed_s() >= self.due_s:
             draw()
+
+    def line(self) -> str:
+        """Return the name of the phase with its progress."""
+        return f"{self.label}: {self.text()}"
 
     def text(self) -> str:
         """Return the progress in words, such as `1,200 of 6,000 samples, 4,000 samples/s, 2 s left`."""

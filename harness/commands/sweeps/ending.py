@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from harness.commands.compare import write_html
-from harness.commands.sweeps import journal
+from harness.commands.sweeps import job_progress, journal
 from harness.commands.sweeps.journal import EndedJob
 from harness.commands.sweeps.launchers import CLAIMS
 from harness.commands.sweeps.lines import list_notes
@@ -136,7 +136,7 @@ def _count_jobs(directory: Path) -> str:
 
 def _delete_shared_files(directory: Path) -> None:
     delete_tape_folders(directory)
-    for file in directory.glob(f"{CLAIMS}*"):
+    for file in [*directory.glob(f"{CLAIMS}*"), *directory.glob(f"{job_progress.PREFIX}*")]:
         with suppress(OSError):
             file.unlink()
 

@@ -1,9 +1,9 @@
-"""Runs one job of a sweep. Its output goes to a log in its own folder; the console gets one line."""
+"""Runs one job of a sweep. Its output goes to a log in its own folder; the console gets its progress and its end."""
 
 import os
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from functools import partial
 from operator import call
 from pathlib import Path
@@ -13,15 +13,17 @@ from omegaconf import DictConfig
 from rich.console import Console
 
 from harness.commands.sweeps import journal
+from harness.commands.sweeps.job_progress import JobRelay
 from harness.commands.sweeps.journal import EndedJob, Status
 from harness.commands.sweeps.launchers import CLAIMS, is_slurm
 from harness.commands.sweeps.lines import print_job
-from harness.commands.sweeps.log import LOG, redirect_output, terminal
+from harness.commands.sweeps.log import LOG, keep_output, redirect_output
 from harness.commands.sweeps.objective import DEFAULT, get_worst_objective, read_objective
 from harness.commands.sweeps.tape_folder import begin_job
 from harness.compare.grouping.quantities import step_samples
 from harness.environment.claims import are_claims_shared, share_claims_in
 from harness.environment.hidden import scrubbed
+from harness.environment.screen import is_screen
 from harness.environment.user_signals import as_sigterm
 from harness.records.metrics import Summary
 from harness.records.time_scale import find_median_factor
@@ -61,8 +63,8 @@ def _run_job(config: DictConfig, key: str, raises: bool) -> float:
     start_s = time.monotonic()
     directory = Invocation.current().directory
     try:
-        with _open_screen() as screen, redirect_output(directory / LOG), _log_failure():
-            summary, trained_by = _run_or_reuse(config, screen)
+        with _connect_to_sweep() as (screen, relay), redirect_output(directory / LOG), _log_failure():
+            summary, trained_by = _run_or_reuse(config, screen, relay)
             value = read_objective(summary, key)
     except KeyboardInterrupt:
         _record_end("interrupted", start_s, directory, "")
@@ -77,16 +79,16 @@ def _run_job(config: DictConfig, key: str, raises: bool) -> float:
     return value
 
 
-def _run_or_reuse(config: DictConfig, screen: Console | None) -> tuple[Summary, int | None]:
+def _run_or_reuse(config: DictConfig, screen: Console | None, relay: JobRelay | None) -> tuple[Summary, int | None]:
     """Return a job's summary, and the number of the job whose training it has reused; None if it has trained itself."""
     number = _get_number(Invocation.current().hydra)
     if Invocation.current().part == RUN_PART:  # another job trains this run's baselines
         return run_and_join(config), None
     waiting = begin_job(number)  # None unless this job shares its training with others
     if waiting is None:
-        return run_config(config, screen), None
+        return run_config(config, screen, relay=relay), None
     job = TapedJob(number, waiting)
-    summary = run_config(config, screen, train=job.train)
+    summary = run_config(config, screen, train=job.train, relay=relay)
     return summary, job.trained_by
 
 
@@ -95,14 +97,22 @@ def _get_number(hydra: Any) -> int:
     return hydra.job.num if report.get("number") is None else report.number
 
 
+def _get_label(hydra: Any) -> str:
+    return label(parsed(unless_read(hydra.overrides.task)), hydra.callbacks.report.varies)
+
+
 @contextmanager
-def _open_screen() -> Iterator[Console | None]:
-    """Yield a console on the terminal if jobs run one at a time in this process, else None."""
-    if is_local(Invocation.current().hydra):
-        with terminal() as screen:
-            yield screen
-    else:
-        yield None
+def _connect_to_sweep() -> Iterator[tuple[Console | None, JobRelay | None]]:
+    """Yield the sweep's terminal if the job runs in the sweep's process, and a relay unless it runs on Slurm."""
+    hydra = Invocation.current().hydra
+    report = Invocation.current().sweep
+    with keep_output() if is_local(hydra) else nullcontext() as console:
+        screen = console if console is not None and is_screen(console.file) else None
+        if report is None or is_slurm(hydra):
+            yield screen, None
+            return
+        with closing(JobRelay(report, _get_number(hydra), _get_label(hydra), console)) as relay:
+            yield screen, relay
 
 
 @contextmanager
@@ -118,7 +128,7 @@ def _record_end(status: Status, start_s: float, directory: Path, result: str, ob
     hydra = Invocation.current().hydra
     report = hydra.callbacks.report
     number = _get_number(hydra)
-    varies = label(parsed(unless_read(hydra.overrides.task)), report.varies)
+    varies = _get_label(hydra)
     folder = os.path.relpath(directory, report.directory)
     job_id = str(hydra.job.id) if is_slurm(hydra) else ""
     ended = EndedJob(number, varies, folder, status, time.monotonic() - start_s, result, job_id, objective=objective)

@@ -67,5 +67,19 @@ def terminal() -> Iterator[Console | None]:
     if not is_screen(sys.stdout):
         yield None
         return
-    with os.fdopen(os.dup(sys.stdout.fileno()), "w", encoding="utf-8") as file:
+    with keep_output() as console:
+        yield console
+
+
+@contextmanager
+def keep_output() -> Iterator[Terminal]:
+    """Yield a console on the present standard output, which survives later redirections."""
+    try:
+        descriptor = os.dup(sys.stdout.fileno())
+    except AttributeError, OSError:  # the output is an object in memory, which no redirection changes
+        descriptor = None
+    if descriptor is None:
+        yield Terminal(file=sys.stdout)
+        return
+    with os.fdopen(descriptor, "w", encoding="utf-8") as file:
         yield Terminal(file=file)

@@ -15,6 +15,7 @@ from rich.console import Console
 
 from harness.commands.job_server import start_job_server
 from harness.commands.sweeps import journal
+from harness.commands.sweeps.job_progress import JobWatcher
 from harness.commands.sweeps.journal import EndedJob
 from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.plan import SweepJob
@@ -42,12 +43,15 @@ def run_side_by_side(
     returned: list[JobReturn] = []
     console = Terminal()
     progress = Progress(console if console.is_interactive else Console(quiet=True))
+    show_in_bar = progress.show_detail if console.is_interactive else None
+    watcher = JobWatcher(config.hydra.callbacks.report, console, show_in_bar)
     title = f"simulating up to {len(cores)} jobs at once" if len(cores) > 1 else "simulating"
     stop_s = SAVE_S if any(job.runs_alone for job in jobs) else STOP_S
     with (
         ProcessPool(launch_job, cores=cores, context=start_job_server(), death_message=_DIED) as pool,
         _pass_on_interrupt(pool, stop_s),
         progress.phase(title, len(jobs), of="jobs", rate="") as update,
+        watcher.watch(),
     ):
         update(0)
         by_number = {job.number: job for job in jobs}
@@ -57,6 +61,7 @@ def run_side_by_side(
                 returned.append(next(results[job.number]))
             except ProcessDied as death:
                 _record_death(directory, job, death)
+            watcher.show_announcement()  # that of a quick job must come before its end
             if ended := journal.read(directory).get(job.number):
                 print_job(directory, ended, config.hydra.callbacks.report.width, console)
             update(num_ended)

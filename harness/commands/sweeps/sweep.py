@@ -17,6 +17,7 @@ from harness.commands.sweeps import journal, shared_training
 from harness.commands.sweeps.changed_files import explain_changed_files
 from harness.commands.sweeps.cores import choose_cores, find_overwritten_file
 from harness.commands.sweeps.job import is_local
+from harness.commands.sweeps.job_progress import JobWatcher
 from harness.commands.sweeps.journal import EndedJob
 from harness.commands.sweeps.launchers import is_slurm
 from harness.commands.sweeps.lines import print_job
@@ -27,6 +28,7 @@ from harness.commands.sweeps.side_by_side import LaunchJob, run_side_by_side
 from harness.commands.sweeps.slurm_journal import read_cluster, settle_sweep
 from harness.commands.sweeps.tape_folder import offer_tape_folder, open_tape_folder
 from harness.commands.sweeps.twin_steps import time_twins
+from harness.compare.text.sentences import counted
 from harness.errors import UserError, WorkerFailed, require
 from harness.records.record import Record
 from harness.runner.resume.lock import lock_folder
@@ -79,6 +81,8 @@ def sweep(
             lock.enter_context(lock_folder(directory, "sweep"))
         _check_cluster(config, directory)
         finished = _find_finished(directory, jobs)
+        if not is_slurm(config.hydra):  # there, the jobs are listed as soon as they are submitted
+            Terminal().say(f"{counted(len(jobs), 'job')} in {shown(directory)}")
         has_new_jobs = any(job.is_new for job in jobs)
         if saved is not None and (not saved.is_repeated_by(overrides) or has_new_jobs):
             _extend(saved, arguments, jobs, finished)
@@ -234,13 +238,19 @@ def _refuse(config: DictConfig, job: SweepJob) -> None:
 
 @contextmanager
 def _print_remote_jobs(config: DictConfig) -> Iterator[None]:
-    """Print the lines of jobs that run in other processes, while the block runs."""
+    """Print the progress and the ends of jobs that run in other processes, while the block runs."""
     if is_local(config.hydra):
         yield
         return
     directory = Path(config.hydra.sweep.dir)
     width = config.hydra.callbacks.report.width
-    with journal.followed(directory, lambda ended: print_job(directory, ended, width)):
+    watcher = JobWatcher(config.hydra.callbacks.report, Terminal())
+
+    def print_end(ended: EndedJob) -> None:
+        watcher.show_announcement()  # that of a quick job must come before its end
+        print_job(directory, ended, width)
+
+    with journal.followed(directory, print_end), watcher.watch():
         yield
 
 
