@@ -62,6 +62,12 @@ def check_samples(problem: Problem) -> None:
     print(f"warning: {message}", file=sys.stderr)
 
 
+def have_samples_changed(problem: Problem) -> bool:
+    """Return whether the samples that `keep_sketch` has read are others by now, as those of a curriculum become."""
+    sketch = get_dry_run_results(problem).get((keep_sketch.__name__,))
+    return bool(sketch and do_sketches_differ(sketch, _sketch_samples(problem, problem.num_samples)))
+
+
 def describe_samples(problem: Problem) -> dict[str, Any]:
     """Return the entry of a run's manifest with which a later process compares its data, if they load quickly."""
     sketch = get_dry_run_results(problem).get((keep_sketch.__name__,))

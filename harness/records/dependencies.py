@@ -121,17 +121,18 @@ class Dependencies:
             stamps[scrubbed(entry)] = scrubbed(stamp)
         return stamps
 
-    def changed(self, record: Record, in_doubt: bool = True) -> list[str]:
+    def changed(self, record: Record, in_doubt: bool = True, places: Places | None = None) -> list[str]:
         """Return the names of the dependencies that have changed since a recorded run.
 
         Args:
             in_doubt: whether a dependency counts as changed if its stamp is unknown, or if the project has moved.
+            places: follows a move of the project, for a folder without a manifest.
         """
         stamps = read_stamps(record.directory)
         if stamps is None:
             may_have_dependencies = self._first or self.has_user_code
             return [str(record.directory / FILE)] if in_doubt and may_have_dependencies else []
-        places = None if in_doubt else Places.of(record.directory, record.manifest())
+        places = places if in_doubt else Places.of(record.directory, record.manifest())
         names = set()
         for stored_entry, stamp in stamps.items():
             entry = unscrubbed(stored_entry)

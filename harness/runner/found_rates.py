@@ -11,11 +11,13 @@ RateSource = Literal["user", "problem", "search", "guess"]
 
 @dataclass(frozen=True)
 class FoundRates:
-    """The learning rates of a run and its baseline, and the budgets that these rates need.
+    """The learning rates of a run and its baseline, with the batches and the budgets that go with them.
 
     Args:
         epochs, baseline_epochs: the budgets that replace a default one; None if the run's budget stays.
         is_brief: whether only a few short trials ran.
+        batch_size, baseline_batch_size: the batches that replace a default one; None if the run's batch stays.
+        ends_at_target: whether the run ends soon after its taken target, since nobody has given it a budget.
     """
 
     rate: float
@@ -23,3 +25,6 @@ class FoundRates:
     epochs: float | None = None
     baseline_epochs: float | None = None
     is_brief: bool = False
+    batch_size: int | None = None
+    baseline_batch_size: int | None = None
+    ends_at_target: bool = False

@@ -49,7 +49,7 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
         clock_kind=setup.hardware.clock_kind,
         num_workers=setup.num_workers,
         seed=seed,
-        pair_id=pair_id(algorithm, _describe_problem(setup), describe_component(setup.data), setup.num_workers, seed),
+        pair_id=pair_id(algorithm, describe_problem(setup), describe_component(setup.data), setup.num_workers, seed),
         problem_id=identify_problem(setup),
         group=group,
         calibration=setup.calibration,
@@ -106,10 +106,11 @@ def get_component(setup: Setup, group: str) -> Any:
 def identify_problem(setup: Setup) -> str:
     """Return the key that runs share if they have the same problem, data, initial model and seed."""
     data = describe_component(setup.sequential_data)
-    return digest([_describe_problem(setup), setup.problem.data_version(), data, setup.settings.seed])
+    return digest([describe_problem(setup), setup.problem.data_version(), data, setup.settings.seed])
 
 
-def _describe_problem(setup: Setup) -> list[Any]:
+def describe_problem(setup: Setup) -> list[Any]:
+    """Return the class and the settings of a run's problem, with its initial weights and its `timed_as`, for a hash."""
     large = [] if setup.timed_as is None else describe_component(setup.timed_as)
     return [*describe_component(setup.problem), *setup.settings.weights.version(), *large]
 

@@ -14,14 +14,13 @@ from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
 from harness.runner.advice.summary import add_advice_
 from harness.runner.baselines.comparison import find_baselines
-from harness.runner.baselines.taken_target import list_target_notes, take_target
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup
 from harness.runner.data_turns import take_turn_to_load
 from harness.runner.evaluate import evaluate_run, make_failed_outcome
 from harness.runner.evaluation.curves import Curves
 from harness.runner.execute import execute_run
-from harness.runner.rates.settling import renew_notes, settle_rates_
+from harness.runner.rates.settling import settle_search_
 from harness.runner.record import RunRecording, open_recording
 from harness.runner.resume.run_folder import open_run_folder
 from harness.runner.resume.unfinished import record_stray_interrupt
@@ -62,13 +61,9 @@ def run_config(
                 return folder.show_earlier_summary(setup)
             setup, notes = check_setup(setup)  # 2. check
 
+        setup, notes = settle_search_(config, setup, notes, progress, folder.resumes)
         setup = add_own_steps(setup, progress)
-        checked_budget = setup.settings.budget
-        setup = settle_rates_(config, setup, progress, folder.resumes)
-        if setup.settings.budget != checked_budget:
-            notes = renew_notes(setup, notes)
-        setup = take_target(setup, progress, folder.resumes)
-        setup, info, notes = folder.accept(setup, [*notes, *list_target_notes(setup)])
+        setup, info, notes = folder.accept(setup, notes)
 
         with record_stray_interrupt(setup, info):
             with open_recording(setup, info, notes, folder.resumes, screen) as recording, ignore_repeated_sigterm():

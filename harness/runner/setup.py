@@ -1,7 +1,7 @@
 """One run, composed from its algorithm, problem, hardware, data policy, tracking and settings."""
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
@@ -34,6 +34,7 @@ from harness.settings.invocation import Invocation
 from harness.settings.resolvers import MINIBATCH
 from harness.target import Target
 from harness.tuning.level import Learning
+from harness.tuning.trials import Trial
 
 SHARD_WEIGHTS = "data.weights"
 
@@ -63,7 +64,9 @@ class Setup:
         rated_batch_size: the batch for which a built-in rate holds, if the run has a smaller `problem.minibatch_size`.
         rate_source: who gives the run its learning rate. Until a search has ended, the algorithm has its first guess.
         needs_rate_trials: whether trials search the rate, or find out if stale updates make the user's unstable.
+        open_settings: the settings besides the rate that nobody has given, and that a search may choose.
         found_rates: the result of these trials; None if none have run.
+        trial: the trial of a search that this setup runs; None for any other run.
     """
 
     algorithm: Algorithm
@@ -90,7 +93,9 @@ class Setup:
     rated_batch_size: int | None = field(default=None, compare=False, repr=False, kw_only=True)
     rate_source: RateSource = field(default="user", compare=False, repr=False, kw_only=True)
     needs_rate_trials: bool = field(default=False, compare=False, repr=False, kw_only=True)
+    open_settings: Collection[str] = field(default=(), compare=False, repr=False, kw_only=True)
     found_rates: FoundRates | None = field(default=None, compare=False, repr=False, kw_only=True)
+    trial: Trial | None = field(default=None, compare=False, repr=False, kw_only=True)
 
     @property
     def num_workers(self) -> int:

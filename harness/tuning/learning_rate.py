@@ -3,33 +3,33 @@
 Rates lie on a grid with steps of sqrt(2), which is widened until the best one is inside (Charles et al., "Scaling Laws
 for DiLoCo", arXiv:2503.09799). Unlike in that paper, few points of the grid are run, and most of them briefly:
 
-    race       double or halve the rate while that helps, and stop each trial when it falls behind the best
-    approach   while no trial arrives, three rates, a factor of 4 apart, move towards the lowest loss and grow longer
-    refine     the race goes on with factors of sqrt(2)
-    confirm    the best ones get more seeds, since a rate near the limit of stability may win by luck
+    race      the leader meets its double and its half. A rival that is behind three quarters of the way to the target
+              is given up there, and one that arrives first becomes the leader
+    lengthen  while no rate arrives, the one that has come closest leads, and the trials grow longer
+    refine    in a tuning, the winner meets its neighbours on the grid with several seeds
 
-A run whose rate nobody gave takes the winner of the race. A tuning takes all four steps.
+The fastest rate lies near the limit of stability, where one seed may be lucky. So a higher rate must be clearly faster.
 """
 
 import math
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, replace
 from statistics import geometric_mean, stdev
 
-from harness.tuning.trials import RATE, Result, Search, Settings, Trial
+from harness.target import Target
+from harness.tuning.curves import find_epochs_to, go_part_way
+from harness.tuning.trials import RATE, SEEDS, Result, Search, Settings, Trial, round_epochs, run_one
 
-SEEDS = (10_001, 10_002, 10_003)  # the seeds of trials; the reported runs have other seeds
 DOUBLE = 2  # the grid points between a learning rate and its double
 COARSE = 4  # the grid points between two learning rates of the first, coarse search
-FURTHEST = 48  # the most grid points that the search moves from its first learning rate: a factor of 16 million
+FURTHEST = 48  # the most grid points that a search moves from its first learning rate: a factor of 16 million
+WAY = 0.75  # a race is decided at this fraction of the way to the target
+CAUTION = 1.1  # twice the rate wins only if it is faster by this factor
+BEHIND = 1.25  # a rival is given up after this multiple of the leader's epochs, in which a winner holds the target
 GROWTH = 3.0  # the factor by which trials get longer while none reaches the target
-BEHIND = 1.25  # a trial is given up after this multiple of the best one's epochs, in which a winner holds the target
-CLOSE = 1.3  # a learning rate gets more seeds if it needs at most this multiple of the best one's epochs
-UNLUCKY = 3.0  # a further seed is given up after this multiple of the best learning rate's epochs
-STAGNANT = 0.9  # longer trials are stagnant if they leave more than this fraction of the previous gap to the target
-DEEPEST = 9  # the most learning rates that the coarse search tries below its best one
-PLATEAU_TRIALS = 3  # the most far lower rates that a race tries if its trials have all ended alike
+STAGNANT = 0.75  # they stop growing if they leave more than this fraction of the gap that the shorter ones have left
 PATIENT_EPOCHS = 10.0  # trials shorter than this grow even without progress, since a loss may begin flat
+UNLUCKY = 3.0  # a further seed is given up after this multiple of the winner's epochs
 
 
 def rate_at(point: int) -> float:
@@ -54,7 +54,7 @@ class BestRate:
         rate: the best learning rate; if none reached the target, the one that came closest.
         epochs: that rate's epochs to the target, as the geometric mean over the trial seeds; infinite if it missed.
         first: the result of that rate's trial with the first seed.
-        tried: the mean epochs to the target for each rate that was tried.
+        tried: the mean epochs to the target for each rate that was tried; infinite if it missed or fell behind.
     """
 
     rate: float
@@ -63,208 +63,114 @@ class BestRate:
     tried: dict[float, float]
 
 
-class RateSearch:
-    """The search for the learning rate of one case (see `Trial`). A point is the index of a rate on the grid.
+@dataclass(frozen=True)
+class Race:
+    """The trials of one case that differ only in their learning rate. A point is the index of a rate on the grid.
 
     Args:
         others: the trials' settings other than the learning rate.
         most_epochs: the length of the longest trial.
-        is_brief: whether the search is one of several, such as one for each batch size. It then races with factors
-            of sqrt(2) at once, and confirms only the best two rates.
     """
 
-    def __init__(self, case: Hashable, others: Settings, most_epochs: float = math.inf, is_brief: bool = False) -> None:
-        self._case = case
-        self._others = others
-        self._most_epochs = most_epochs
-        self._is_brief = is_brief
-        self._results: dict[tuple[int, int], Result] = {}  # by (grid point, seed)
-        self._start = 0  # the point of the rate from which the search starts
+    case: Hashable
+    others: Settings
+    target: Target
+    most_epochs: float = math.inf
 
-    def run(self, rate: float, epochs: float, is_near: bool) -> Search[BestRate]:
-        """Search, starting at `rate`, with first trials of `epochs` epochs.
+    def run(self, opening: Trial, rival: float | None = None, result: Result | None = None) -> Search[BestRate]:
+        """Return the winner of a race that begins with a trial of `open`.
 
         Args:
-            is_near: whether `rate` and `epochs` come from a similar case, so that the coarse search may be skipped.
+            rival: the only other rate to try, if one of the two reaches the target. None lets the leader meet both its
+                neighbours, for as long as it changes.
+            result: the result of the opening trial, if that is known.
         """
-        yield from self.locate(rate, epochs, is_near)
-        return (yield from self.confirm())
-
-    def locate(self, rate: float, epochs: float, is_near: bool) -> Search[BestRate]:
-        """Run the first part of `run`, which finds the best learning rate of the grid with one seed."""
-        self._start = point_of(rate)
-        epochs = min(epochs, self._most_epochs)
-        stride = 1 if self._is_brief else DOUBLE
-        if is_near:
-            yield from self._climb(stride, epochs)
-        if not self._get_leader().reached:
-            yield from self._approach(epochs)
-        if self._get_leader().reached:
-            yield from self._climb(stride, epochs)
-            yield from self._climb(1, epochs)
-        return self._summarize_point(self._find_best())
-
-    def race(self, rate: float, epochs: float) -> Search[BestRate]:
-        """Find the best learning rate near `rate` within a factor of 2. Unlike `locate`, this soon gives up a miss."""
-        self._start = point_of(rate)
-        epochs = min(epochs, self._most_epochs)
-        yield from self._climb(DOUBLE, epochs)
-        yield from self._leave_plateau(epochs)
-        left_before = math.inf  # the leader alone trains longer, for as long as that halves its gap to the target
-        while 0 < self._get_leader().left < left_before / 2 and epochs < self._most_epochs:
-            left_before = self._get_leader().left
-            epochs = min(GROWTH * epochs, self._most_epochs)
-            yield from self._run_trials([self._find_best()], SEEDS[:1], epochs)
-        if self._get_leader().reached:
-            yield from self._climb(DOUBLE, epochs)
-        return self._summarize_point(self._find_best())
-
-    def confirm(self) -> Search[BestRate]:
-        """Give more seeds to the best rates that `locate` has found, and return the best one over all seeds."""
-        best = self._find_best()
-        if self._get_first_result(best).reached:
-            best = yield from self._confirm(best)
-        return self._summarize_point(best)
-
-    def _summarize_point(self, best: int) -> BestRate:
-        tried = {rate_at(point): self._average_epochs(point) for point in self._list_points()}
-        return BestRate(rate_at(best), self._average_epochs(best), self._get_first_result(best), tried)
-
-    def _approach(self, epochs: float) -> Search[None]:
-        """Move coarse trials towards the lowest loss, and lengthen them until one reaches the target or none can."""
-        centre = self._find_best()
-        left_before = 1.0  # the best `Result.left` of the shorter trials: the fraction of the gap that they left
-        reach = 1  # the number of coarse rates that are tried below the centre; one is tried above it
+        start = point_of(dict(opening.settings)[RATE])
+        results = {start: result or (yield from run_one(opening))}
+        left_before = math.inf
         while True:
-            points = [point for point in self._list_points_around(centre, COARSE, reach) if point <= centre + COARSE]
-            yield from self._run_trials(points, SEEDS[:1], epochs)
-            results = [self._get_first_result(point) for point in points]
-            if any(result.reached for result in results) or all(result.is_refused for result in results):
-                return
-            best = min(points, key=lambda point: (self._get_first_result(point).left, abs(point - centre)))
-            left = self._get_first_result(best).left
-            if all(result.left > 1 for result in results):  # every rate has made the metric worse
-                best = points[0]
-            if best != centre and best in (points[0], points[-1]):  # a better rate may lie beyond the edge
-                centre = best
-                continue
-            is_stagnant = left > STAGNANT * left_before
-            is_spent = epochs >= self._most_epochs or self._get_first_result(best).spent_epochs == math.inf
-            if is_spent or (is_stagnant and reach >= DEEPEST and epochs >= PATIENT_EPOCHS):
-                return
-            # Rates that are far too large end on a plateau, such as the loss of a constant prediction, where the best
-            # rate is noise. So without progress, ever smaller rates are tried as well.
-            centre = best
+            yield from self._meet_rivals_(results, opening, rival)
+            leader = _find_leader(results)
+            left = results[leader].left
+            is_stagnant = left > STAGNANT * left_before and opening.stop_epochs >= PATIENT_EPOCHS
+            is_spent = opening.stop_epochs >= self.most_epochs or results[leader].spent_epochs == math.inf
+            if results[leader].reached or is_stagnant or (is_spent and opening.hurdle is None) or left == math.inf:
+                tried = {rate_at(point): results[point].epochs for point in sorted(results)}
+                return BestRate(rate_at(leader), results[leader].epochs, results[leader], tried)
             left_before = left
-            reach = min(3 * reach, DEEPEST) if is_stagnant else 1
-            epochs = min(GROWTH * epochs, self._most_epochs)
+            opening = self.open(rate_at(leader), GROWTH * opening.stop_epochs, opening.first_epochs)
+            # Longer trials favour lower rates, whose noise lets them come closer.
+            results = {point: result for point, result in results.items() if point > leader}
+            results[leader] = yield from run_one(opening)
 
-    def _leave_plateau(self, epochs: float) -> Search[None]:
-        """Try far lower rates while no trial has arrived, and the lowest rate is not clearly worse than the best."""
-        for _ in range(PLATEAU_TRIALS):
-            lowest = self._list_points()[0]
-            leader = self._get_leader()
-            is_worse = STAGNANT * self._get_first_result(lowest).left > leader.left
-            if leader.reached or leader.is_refused or is_worse:
-                return
-            yield from self._run_trials([lowest - COARSE], SEEDS[:1], epochs)
+    def open(self, rate: float, epochs: float, first_epochs: float, hurdle: tuple[float, float] | None = None) -> Trial:
+        """Return a trial of this race with the first seed. `Trial` explains the arguments."""
+        settings = (*self.others, (RATE, rate_at(point_of(rate))))
+        epochs = min(round_epochs(epochs), self.most_epochs)
+        hurdle = hurdle and (round_epochs(hurdle[0]), float(f"{hurdle[1]:.6g}"))
+        return Trial(self.case, settings, SEEDS[0], epochs, "race", round_epochs(first_epochs), hurdle)
 
-    def _climb(self, stride: int, epochs: float) -> Search[None]:
-        """Try the neighbours of the best point, one at a time and the higher one first, until neither is better.
+    def find_hurdle(self, result: Result) -> tuple[float, float]:
+        """Return the epochs and the value at which a race against a trial that has arrived is decided."""
+        assert self.target.level is not None
+        value = go_part_way(result.curve[0][1], self.target.level, WAY)
+        return min(result.epochs, find_epochs_to(result.curve, value, self.target.rises)), value
 
-        Args:
-            epochs: the length of the trials as long as none has reached the target.
-        """
-        if not self._results:
-            yield from self._run_trials([self._start], SEEDS[:1], epochs)
+    def refine(self, best: BestRate) -> Search[BestRate]:
+        """Move a race's winner by single points of the grid, while that is faster in the mean of all seeds."""
+        longest = UNLUCKY * best.epochs
+        centre = point_of(best.rate)
+        results: dict[int, list[Result]] = {}
+        while points := [point for point in (centre, centre + 1, centre - 1) if point not in results]:
+            trials = []
+            for point in points:
+                trial = self.open(rate_at(point), longest, best.epochs / 3)
+                trials += [replace(trial, seed=seed) for seed in SEEDS]
+            answers = iter((yield trials))
+            results |= {point: [next(answers) for _ in SEEDS] for point in points}
+            centre = min(sorted(results), key=lambda point: _score_seeds(results[point], longest))
+        means = {rate_at(point): geometric_mean(result.epochs for result in results[point]) for point in results}
+        tried = dict(sorted((best.tried | means).items()))
+        return BestRate(rate_at(centre), tried[rate_at(centre)], results[centre][0], tried)
+
+    def _meet_rivals_(self, results: dict[int, Result], opening: Trial, rival: float | None) -> Search[None]:
+        """Add the trials of the leader's neighbours to the results, one at a time, until it has met them all."""
+        start = point_of(dict(opening.settings)[RATE])
         while True:
-            best = self._find_best()
-            leader = self._get_first_result(best)
-            limit = BEHIND * leader.epochs if leader.reached else epochs
-            for point in reversed(self._list_points_around(best, stride, 1)):
-                yield from self._run_trials([point], SEEDS[:1], limit)
-                if self._find_best() != best:
-                    break
-            else:
+            leader = _find_leader(results)
+            best = results[leader]
+            if best.is_cut_short:  # the search must not follow a rate that only touches the target
+                longer = self.open(rate_at(leader), UNLUCKY * best.spent_epochs, best.epochs / 2)
+                results[leader] = replace((yield from run_one(longer)), is_cut_short=False)
+                continue
+            if len(results) > 2 and all(result.has_crashed for result in results.values()):
                 return
-
-    def _confirm(self, best: int) -> Search[int]:
-        """Run all seeds for the best points and for neighbours that come close, and return the best over all seeds."""
-        epochs = self._get_first_result(best).epochs
-        close = [point for point in self._list_points() if self._get_first_result(point).epochs <= CLOSE * epochs]
-        points = sorted(close, key=lambda point: self._get_first_result(point).epochs)[: 2 if self._is_brief else 3]
-        longest = UNLUCKY * epochs
-        while True:
-            yield from self._run_trials(points, SEEDS, longest)
-            _, best = min((self._score(point, longest) * self._estimate_error(point), point) for point in points)
-            neighbours = self._list_points_around(best, 1, 1)
-            yield from self._run_trials(neighbours, SEEDS[:1], CLOSE * epochs)
-            limit = CLOSE * self._score(best, longest)
-            rivals: set[int] = set()  # the points that deserve all seeds too
-            if not self._is_brief:
-                rivals = {point for point in neighbours if self._get_first_result(point).epochs <= limit}
-            if self._average_epochs(best) == math.inf and best - 1 >= min(close) - 2:  # a seed missed the target
-                rivals.add(best - 1)  # so try the next smaller rate, down to two points below the close ones
-            if rivals.issubset(points):
-                return best
-            points += sorted(rivals.difference(points))
-
-    def _run_trials(self, points: Iterable[int], seeds: Iterable[int], epochs: float) -> Search[None]:
-        """Run the trials for these points and seeds whose results at this length are not known yet."""
-        # The length is rounded, so that a resumed search asks for exactly the same trials.
-        epochs = float(f"{min(epochs, self._most_epochs):.3g}")
-        keys = [(point, seed) for point in points for seed in seeds]
-        keys = [key for key in keys if not _is_known(self._results.get(key), epochs)]
-        if keys:
-            trials = [self._make_trial(point, seed, epochs) for point, seed in keys]
-            self._results |= zip(keys, (yield trials), strict=True)
-        # The search must not follow a rate that only touches the target, so such a trial is repeated for longer.
-        while self._get_leader().is_cut_short:
-            best = self._find_best()
-            longer = float(f"{UNLUCKY * self._get_first_result(best).spent_epochs:.3g}")
-            (result,) = yield [self._make_trial(best, SEEDS[0], longer)]
-            self._results[best, SEEDS[0]] = replace(result, is_cut_short=False)
-
-    def _make_trial(self, point: int, seed: int, epochs: float) -> Trial:
-        return Trial(self._case, (*self._others, (RATE, rate_at(point))), seed, epochs)
-
-    def _list_points_around(self, centre: int, stride: int, reach: int) -> list[int]:
-        points = range(centre - reach * stride, centre + reach * stride + 1, stride)
-        return [point for point in points if abs(point - self._start) <= FURTHEST]
-
-    def _list_points(self) -> list[int]:
-        return sorted({point for point, _ in self._results})
-
-    def _get_first_result(self, point: int) -> Result:
-        return self._results.get((point, SEEDS[0]), Result())
-
-    def _get_leader(self) -> Result:
-        return self._get_first_result(self._find_best())
-
-    def _find_best(self) -> int:
-        """Return the point whose first trial needed the fewest epochs, or else came closest to the target."""
-        results = {point: self._get_first_result(point) for point in self._list_points()}
-        order = {point: (result.epochs, result.left, abs(point - self._start)) for point, result in results.items()}
-        return min(order, key=lambda point: order[point], default=self._start)
-
-    def _average_epochs(self, point: int) -> float:
-        return self._score(point, math.inf)
-
-    def _estimate_error(self, point: int) -> float:
-        """Return one standard error of a point's mean, as a factor. Seeds vary most near the limit of stability."""
-        results = (self._results.get((point, seed), Result()) for seed in SEEDS)
-        logarithms = [math.log(result.epochs) for result in results if result.reached]
-        return math.exp(stdev(logarithms) / math.sqrt(len(logarithms))) if len(logarithms) > 1 else 1.0
-
-    def _score(self, point: int, missed_epochs: float) -> float:
-        """Return the geometric mean of a point's epochs over its seeds. A miss counts as twice `missed_epochs`."""
-        keys = [(point, seed) for seed in SEEDS]
-        results = [self._results[key] for key in keys if key in self._results]
-        epochs = [result.epochs if result.reached else 2 * missed_epochs for result in results]
-        if epochs and 0 < min(epochs) <= max(epochs) < math.inf:
-            return geometric_mean(epochs)
-        return max(epochs, default=math.inf)
+            if best.reached:
+                rivals = [leader - DOUBLE, leader + DOUBLE] if rival is None else [point_of(rival)]
+            elif best.left < 1:
+                rivals = [leader - DOUBLE, leader + DOUBLE]
+            else:  # every rate has made the metric worse
+                rivals = [min(results) - DOUBLE]
+            rivals = [point for point in rivals if point not in results and abs(point - start) <= FURTHEST // 2]
+            if not rivals:
+                return
+            trial = self.open(rate_at(rivals[0]), opening.stop_epochs, opening.first_epochs, opening.hurdle)
+            if best.reached:
+                hurdle = self.find_hurdle(best)
+                trial = self.open(rate_at(rivals[0]), BEHIND * best.epochs, 0.75 * hurdle[0], hurdle)
+            results[rivals[0]] = yield from run_one(trial)
 
 
-def _is_known(result: Result | None, epochs: float) -> bool:
-    return result is not None and (result.reached or result.spent_epochs >= epochs)
+def _find_leader(results: dict[int, Result]) -> int:
+    """Return the point whose trial needed the fewest epochs, or else came closest to the target."""
+
+    def rank(point: int) -> tuple[float, float, int]:
+        return results[point].epochs * CAUTION ** (point / DOUBLE), results[point].left, point
+
+    return min(results, key=rank)
+
+
+def _score_seeds(results: Sequence[Result], longest_epochs: float) -> float:
+    """Return the mean epochs of some seeds, raised by one standard error. A miss counts as twice the longest trial."""
+    logarithms = [math.log(min(result.epochs, 2 * longest_epochs)) for result in results]
+    return math.exp(sum(logarithms) / len(logarithms) + stdev(logarithms) / math.sqrt(len(logarithms)))

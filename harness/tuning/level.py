@@ -1,180 +1,236 @@
-"""Takes a target from sequential training, for a tuning or a searched run that has none.
+"""Finds a rough learning rate for one worker, and takes a target from that rate's curve.
 
-The target lies nine tenths of the way from the initial value of the metric to the best value that one worker has
-halfway through the budget, at its best learning rate. Each part of that rule has its reason:
+**The target lies nine tenths of the way from the initial value of the metric to the best value that the curve has
+within half of the budget.** `curves.py` says how a way is measured. Each part of that rule has its reason:
 
-    best rate     a default rate may be far too low, or blow up
-    halfway       a schedule that follows the budget cannot be lengthened, and parallel runs need more samples
+    half          a schedule that follows the budget cannot be lengthened, and parallel runs need more samples
+    best value    a test loss rises again once the model begins to memorise
     nine tenths   the best value may lie on a noisy plateau, or at an accuracy of 1, which other seeds only touch
-
-If the metric falls and stays positive, that distance is measured on a log scale. Otherwise a regression whose loss
-falls by a factor of 1000 would meet its target at 100 times its final loss.
 """
 
 import math
 from collections.abc import Hashable, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
-from statistics import median_low
-
-import numpy as np
-lazy from scipy.optimize import isotonic_regression  # most commands need not wait for SciPy
+from dataclasses import dataclass, replace
+from itertools import chain
 
 from harness.errors import UserError
 from harness.target import LOSS, Target
-from harness.tuning.learning_rate import COARSE, DOUBLE, FURTHEST, SEEDS, point_of, rate_at
-from harness.tuning.trials import RATE, Result, Search, Trial
+from harness.tuning.curves import find_best_value, go_part_way
+from harness.tuning.learning_rate import COARSE, DOUBLE, FURTHEST, point_of, rate_at
+from harness.tuning.trials import (
+    RATE,
+    SEEDS,
+    TIMED_RATE,
+    Curve,
+    Result,
+    Search,
+    Settings,
+    Trial,
+    round_epochs,
+    run_one,
+    together,
+)
 
+TEST_LOSS = "eval/loss"
 FRACTION = 0.9  # the target lies at this fraction of the way from the initial value to the best one
-RATES_PER_SIDE = 3  # the coarse rates on each side of the first one, which span a factor of 64 in each direction
-ROUGH_FRAC = 0.125  # the coarse rates train for this fraction of the budget
-ROUGH_STEPS = 64  # and for at least this many steps, if the budget has them
+ROUGH_FRAC = 1 / 16  # a short trial takes this fraction of the budget
+ROUGH_STEPS = 32  # but it has at least this many steps, if half of the budget has them
+MOST_ROUGH_STEPS = 128  # and at most this many
+ALIKE = 0.1  # two short trials end alike if their ways differ by less than this fraction
+
+
+class NothingLearns(UserError):
+    """No learning rate improves the initial model."""
+
+
+class TrialsCrash(NothingLearns):
+    """Even the lowest rate ends with an error that is no divergence, so the fault probably lies in the user's code."""
 
 
 @dataclass(frozen=True)
 class Learning:
-    """How far sequential training gets at one learning rate.
+    """How far sequential training gets at one learning rate, and the target that follows from that.
 
     Args:
-        epochs: the budget.
-        initial: the value of the metric for the initial model.
-        halfway: its value halfway through the budget, on the monotone fit. It is better than `initial`.
+        epochs: the length of that training.
+        initial, best: the metric's value for the initial model, and its best value.
+        level: the value of the target.
     """
 
     rate: float
     epochs: float
     initial: float
-    halfway: float
+    best: float
+    level: float
+    metric: str = LOSS
 
-    @property
-    def level(self) -> float:
-        """The value of the target, without the digits that hardly change its distance from `halfway`.
+    def list_overrides(self) -> list[str]:
+        """Return the overrides that give this metric and this level to a target without a value."""
+        overrides = [] if self.metric == LOSS else [f"target.metric={self.metric}"]
+        return [*overrides, f"target.{name_level(self.metric)}={self.level}"]
 
-        >>> Learning(1, 10, 500, 0.5).level, Learning(1, 10, 0.1, 1.0).level, Learning(1, 10, -1.0, -1.2).level
-        (1.0, 0.91, -1.18)
-        """
-        if 0 < self.halfway < self.initial:
-            level = self.initial * (self.halfway / self.initial) ** FRACTION
-        else:
-            level = self.initial + FRACTION * (self.halfway - self.initial)
-        margin = abs(level - self.halfway) or math.ulp(level)
-        return round(level, -math.floor(math.log10(margin / 2)))
-
-    def format_override(self, target: Target) -> str:
-        """Return the override that gives this level to a target without a value."""
-        return f"target.{name_level(target)}={self.level}"
-
-    def explain(self, target: Target) -> str:
-        """Return a sentence that says which target is taken, and where it comes from."""
-        scale = ", on a log scale," if 0 < self.halfway < self.initial else ""
+    def explain(self) -> str:
+        """Return a phrase that says where the target comes from."""
         return (
-            f"{self.format_override(target)} lies {FRACTION:.0%} of the way{scale} from the initial {target.metric} of "
-            f"{self.initial:.4g} to the {self.halfway:.4g} that one worker has after {self.epochs / 2:.3g} of "
-            f"{self.epochs:.3g} epochs at its best rate, {self.rate:g}"
+            f"lies {FRACTION:.0%} of the way from the initial {self.metric} of {self.initial:.4g} to the "
+            f"{self.best:.4g} that one worker reaches within {self.epochs:.3g} epochs at a rate of {self.rate:g}"
         )
 
 
-def name_level(target: Target) -> str:
+def name_level(metric: str) -> str:
     """Return the field of a target that takes a level: `loss`, which a recipe can keep, or else `value`."""
-    return "loss" if target.metric == LOSS else "value"
+    return "loss" if metric == LOSS else "value"
 
 
-def read_halfway(samples: Sequence[float], values: Sequence[float], rises: bool) -> float:
-    """Return the value of a curve's monotone fit at half of its samples.
+def choose_level(initial: float, best: float) -> float:
+    """Return the value of the target, without the digits that hardly change its distance from the best value.
 
-    `read_fit_at` joins the centres of the fit's flat stretches, which is too high if a curve is flat from early on.
-
-    >>> read_halfway([0, 10, 20, 30, 40], [9.0, 4.0, 1.0, 3.0, 1.0], rises=False)
-    2.0
+    >>> choose_level(2.3, 0.001), choose_level(1e6, 25.0), choose_level(0.1, 1.0), choose_level(-1.0, -1.2)
+    (0.16, 70.0, 0.89, -1.179)
     """
-    fit = isotonic_regression(values, increasing=rises)
-    return float(np.interp(samples[-1] / 2, samples, fit.x))
+    level = go_part_way(initial, best, FRACTION)
+    margin = abs(level - best) or math.ulp(level)
+    return round(level, -math.floor(math.log10(margin / 2)))
 
 
-def find_best_learning(
-    case: Hashable, target: Target, rate: float, epochs: float, step_epochs: float = 0.0
-) -> Search[Learning]:
-    """Search for the learning rate with which a sequential case is furthest halfway through its budget of `epochs`.
-
-    The search starts from `find_rough_learning`, and doubles or halves the rate while that helps.
-
-    Raises:
-        UserError: if no rate improves the metric.
-    """
-    rough = yield from find_rough_learning(case, target, rate, epochs, step_epochs)
-    return (yield from climb_rates(case, target, [point_of(rough.rate)], epochs, DOUBLE))
+def read_learning(rate: float, curve: Curve, target: Target) -> Learning:
+    """Return how far a rate has got on its curve, and the level that follows."""
+    (_, initial), *_, (epochs, _) = curve
+    best = find_best_value(curve, target.rises)
+    return Learning(rate, epochs, initial, best, choose_level(initial, best), target.metric)
 
 
-def find_rough_learning(
-    case: Hashable, target: Target, rate: float, epochs: float, step_epochs: float = 0.0
-) -> Search[Learning]:
-    """Try coarse rates around `rate` for a small part of the budget, and return the one that gets furthest.
+@dataclass(frozen=True)
+class Start:
+    """A case whose learning rate is searched from nothing.
 
     Args:
-        step_epochs: the epochs of one step.
+        others: the trials' settings other than the learning rate.
+        target: gives the metric and its direction.
+        rate: the first guess.
+        epochs, step_epochs: the budget, and the epochs of one step.
+    """
+
+    case: Hashable
+    others: Settings
+    target: Target
+    rate: float
+    epochs: float
+    step_epochs: float
+
+    @property
+    def short_epochs(self) -> float:
+        """The length of a short trial."""
+        steps = min(MOST_ROUGH_STEPS, max(ROUGH_STEPS, ROUGH_FRAC * self.epochs / self.step_epochs))
+        return min(steps * self.step_epochs, self.epochs / 2)
+
+    def make_trial(self, rate: float, epochs: float, first_epochs: float) -> Trial:
+        """Return the trial that gives the curve of a rate."""
+        settings = (*self.others, (RATE, rate))
+        trial = Trial(self.case, settings, SEEDS[0], round_epochs(epochs), "curve", round_epochs(first_epochs))
+        return replace(trial, metric=self.target.metric)
+
+    def measure_way(self, result: Result) -> float:
+        """Return how far a trial has improved the metric; minus infinity after an error."""
+        if not result.curve:
+            return -math.inf
+        fall = math.asinh(result.curve[0][1]) - math.asinh(find_best_value(result.curve, self.target.rises))
+        return -fall if self.target.rises else fall
+
+
+def find_rough_rate(start: Start, epochs: float, enough_trials: float = math.inf) -> Search[float]:
+    """Return the rate that gets furthest in trials of some epochs. They move by factors of 4 while that helps.
+
+    If no trial improves the metric, they are repeated with half of the budget, since a metric may begin flat.
+
+    Args:
+        enough_trials: the search ends after this many trials, as soon as one has improved the metric.
 
     Raises:
-        UserError: if no rate improves the metric, even with the whole budget.
+        NothingLearns: if those do not improve it either.
     """
-    start = COARSE * round(point_of(rate) / COARSE)  # runs with similar rates try the same ones
-    points = range(start - RATES_PER_SIDE * COARSE, start + RATES_PER_SIDE * COARSE + 1, COARSE)
-    short_epochs = max(ROUGH_FRAC * epochs, ROUGH_STEPS * step_epochs)
-    if short_epochs < epochs:
-        with suppress(UserError):  # a metric may begin flat
-            return (yield from climb_rates(case, target, points, short_epochs, COARSE))
-    return (yield from climb_rates(case, target, points, epochs, COARSE))
-
-
-def climb_rates(
-    case: Hashable, target: Target, points: Sequence[int], epochs: float, stride: int, most_trials: float = math.inf
-) -> Search[Learning]:
-    """Try some points of the grid, and then the neighbours of the best one, until neither of them gets further.
-
-    Raises:
-        UserError: if no rate improves the metric.
-    """
-    start = median_low(points)
-    results: dict[int, Result] = {}  # by the rate's point on the grid
-    learnings: dict[int, Learning] = {}
-    while points and len(results) < most_trials:
-        trials = [Trial(case, ((RATE, rate_at(point)),), SEEDS[0], epochs) for point in points]
-        results |= zip(points, (yield trials), strict=True)
-        learnings = _select_learnings(results, target, epochs)
-        if learnings:
-            best = _find_best_point(learnings, target, start)
-            candidates = [best + stride, best - stride]
-        elif len(results) > 1 and all(result.is_refused for result in results.values()):
+    first = COARSE * round(point_of(start.rate) / COARSE)  # runs with similar guesses try the same rates
+    results: dict[int, Result] = {}
+    candidates = [first]
+    while candidates:
+        point = candidates[0]
+        results[point] = yield from run_one(start.make_trial(rate_at(point), epochs, 0.75 * epochs))
+        ways = {point: start.measure_way(result) for point, result in results.items()}
+        best = max(sorted(ways), key=ways.__getitem__)
+        lowest = min(ways)
+        if ways[best] > 0 and len(results) >= enough_trials:
             break
-        else:  # every rate may be too high, as for a pretrained model
-            candidates = [min(results) - COARSE]
-        points = [point for point in candidates if point not in results and abs(point - start) <= FURTHEST][:1]
-    if not learnings:
-        raise UserError(f"no target was set, and none can be taken, since {_explain_failure(results, target)}")
-    return learnings[_find_best_point(learnings, target, start)]
+        if ways[best] > 0:
+            candidates = [best + COARSE, best - COARSE]
+            if ways[lowest] > (1 - ALIKE) * ways[best] and best != max(ways):
+                candidates.append(lowest - COARSE)  # rates that are far too high all end with a constant prediction
+        elif len(results) > 2 and all(result.has_crashed for result in results.values()):
+            break
+        else:  # the rates may all be too high, as for a pretrained model, or too low to move the metric
+            candidates = [lowest - COARSE] if ways[max(ways)] < 0 else [max(ways) + COARSE, lowest - COARSE]
+        candidates = [point for point in candidates if point not in results and abs(point - first) <= FURTHEST]
+    if ways[best] > 0:
+        return rate_at(best)
+    if epochs < start.epochs / 2 and not results[lowest].error:
+        return (yield from find_rough_rate(start, start.epochs / 2, enough_trials))
+    raise _make_failure(results, start.target)
 
 
-def _select_learnings(results: dict[int, Result], target: Target, epochs: float) -> dict[int, Learning]:
-    """Return the trials that have improved the metric, by their points on the grid."""
-    learnings = {}
-    for point, result in sorted(results.items()):
-        if result.initial is None or result.halfway is None:
-            continue
-        has_improved = result.halfway > result.initial if target.rises else result.halfway < result.initial
-        if has_improved and not math.isclose(result.halfway, result.initial):  # the fit may round a constant curve
-            learnings[point] = Learning(rate_at(point), epochs, result.initial, result.halfway)
-    return learnings
+def find_learning(start: Start) -> Search[tuple[Learning, Result]]:
+    """Train a rough rate for half of the budget, and return the target that it gives, and the result of that trial.
+
+    Raises:
+        NothingLearns: if no rate improves the metric.
+    """
+    rough = point_of((yield from find_rough_rate(start, start.short_epochs)))
+    results = {}
+    for point in range(rough, rough - FURTHEST, -DOUBLE):  # a rate that leads early may diverge later
+        trial = start.make_trial(rate_at(point), start.epochs / 2, start.short_epochs / 4)
+        result = results[point] = yield from run_one(trial)
+        if start.measure_way(result) > 0:
+            return read_learning(rate_at(point), result.curve, start.target), result
+        if result.has_crashed and len(results) > 2:
+            break
+    raise _make_failure(results, start.target)
 
 
-def _find_best_point(learnings: dict[int, Learning], target: Target, start: int) -> int:
-    """Return the point that has got furthest. Of equal ones, take the nearest to `start`."""
-    sign = -1 if target.rises else 1
-    return min(learnings, key=lambda point: (sign * learnings[point].halfway, abs(point - start)))
+def find_easiest_learning(starts: Sequence[Start], metrics: Sequence[str]) -> Search[Learning]:
+    """Return the easiest of the targets that some cases give, which all of them can reach.
+
+    Args:
+        metrics: the target is on the first of these that training improves.
+
+    Raises:
+        NothingLearns: if no case improves any of them.
+    """
+    failures = []
+
+    def try_start(start: Start) -> Search[list[Learning]]:
+        try:
+            learning, _ = yield from find_learning(start)
+        except NothingLearns as failure:
+            failures.append(failure)
+            return []
+        return [learning]
+
+    for metric in metrics:
+        cases = [replace(start, target=replace(start.target, metric=metric)) for start in starts]
+        if metric != metrics[-1]:
+            one_step = yield from run_one(cases[0].make_trial(TIMED_RATE, cases[0].step_epochs, 0.0))
+            if not one_step.curve:  # the problem lacks this metric
+                continue
+        learnings = list(chain.from_iterable((yield from together(list(map(try_start, cases))))))
+        if learnings:
+            choose = min if starts[0].target.rises else max
+            return choose(learnings, key=lambda learning: (learning.level, learning.rate))
+    raise failures[-1]
 
 
-def _explain_failure(results: dict[int, Result], target: Target) -> str:
+def _make_failure(results: dict[int, Result], target: Target) -> NothingLearns:
     lowest = min(results)
-    if all(result.error for result in results.values()):
-        return f"every trial of sequential training failed: {results[lowest].error}"
+    if results[lowest].has_crashed:
+        return TrialsCrash(f"the trials have failed: {results[lowest].error}")
     rates = f"no learning rate from {rate_at(lowest):g} to {rate_at(max(results)):g}"
     verb = "raises" if target.rises else "lowers"
-    return f"{rates} {verb} {target.metric} on one worker: check the model and its loss, target.mode and the budget"
+    fix = "check the model and its loss, target.mode and the budget, or set algorithm.learning_rate"
+    return NothingLearns(f"{rates} {verb} {target.metric}: {fix}")

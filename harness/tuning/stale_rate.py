@@ -5,9 +5,10 @@ while a short trial blows up, or one at half the rate ends clearly lower:  halve
 
 import math
 from collections.abc import Hashable
+from statistics import fmean
 
-from harness.tuning.learning_rate import SEEDS
-from harness.tuning.trials import RATE, Search, Trial
+from harness.target import LOSS
+from harness.tuning.trials import RATE, SEEDS, Search, Trial
 
 NOISE = 0.05  # losses count as equal if they differ by less than this fraction of the initial one
 MARGIN = 8  # the rate falls at most to 1 / (this times the stale updates); a fault below that has another cause
@@ -28,7 +29,8 @@ def lower_unstable_rate(case: Hashable, rate: float, epochs: float, stale_update
 
 def _measure_loss(case: Hashable, rate: float, epochs: float) -> Search[float]:
     """Return how far a trial's loss has risen, as a fraction of the initial one; infinity if the trial fails."""
-    (result,) = yield [Trial(case, ((RATE, rate),), SEEDS[0], epochs)]
-    if result.initial is None or result.halfway is None:
+    (result,) = yield [Trial(case, ((RATE, rate),), SEEDS[0], epochs, "curve", epochs / 2, metric=LOSS)]
+    if not result.curve:
         return math.inf
-    return (result.halfway - result.initial) / (abs(result.initial) or 1.0)
+    initial, *later = (loss for _, loss in result.curve)
+    return (fmean(later) - initial) / (abs(initial) or 1.0)

@@ -28,7 +28,7 @@ from harness.problems.users.custom.random_test_set import Randomness
 from harness.runner.checks import apply_checks
 from harness.runner.checks.algorithm import name_embeddings_for_muon
 from harness.runner.checks.schedule import check_scheduler
-from harness.runner.defaults.keys import RATE
+from harness.runner.defaults.keys import BATCH, RATE
 from harness.runner.resume.earlier_run import Earlier
 from harness.runner.resume.stored_settings import restore_settings
 from harness.runner.setup import Setup
@@ -80,7 +80,10 @@ def build_rank_program(setup: Setup, job: WorldJob, rank: int) -> Program:
     setup = replace(setup, problem=job.informed(setup.problem, DRY_RUN_RESULTS))
     setup, _ = apply_checks(setup.with_workers(setup.num_workers), [name_embeddings_for_muon, check_scheduler])
     if setup.needs_rate_trials:  # only rank 0 has run them
-        setup = replace(setup, algorithm=replace(setup.algorithm, learning_rate=float(job.settings[RATE])))
+        algorithm = replace(setup.algorithm, learning_rate=float(job.settings[RATE]))
+        if BATCH in setup.open_settings:
+            algorithm = replace(algorithm, batch_size=int(job.settings[BATCH]))
+        setup = replace(setup, algorithm=algorithm)
     program = job.program(rank, **{name: getattr(setup, name) for name in COMPONENTS})
     runs_dir = Path(setup.settings.runs_dir)
     saved = program.attempt.folder

@@ -36,12 +36,11 @@ from harness.runner.advice.summary import advise_on_speedup_
 from harness.runner.baselines.comparison import find_baselines, summarize_speedups
 from harness.runner.baselines.references import References
 from harness.runner.baselines.search import ROUNDING
-from harness.runner.baselines.taken_target import take_target
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup
 from harness.runner.data_turns import take_turn_to_load
 from harness.runner.identity import identify_problem
-from harness.runner.rates.settling import settle_rates_
+from harness.runner.rates.settling import settle_search_
 from harness.runner.run import run_config, train_and_evaluate
 from harness.runner.setup import Setup
 from harness.settings.invocation import Invocation
@@ -91,8 +90,7 @@ def train_baselines(config: DictConfig) -> None:
             setup, _ = check_setup(build_setup(config))
         if setup.settings.baseline == "fresh":  # no baseline outlasts its sweep, and the sweep trains it once
             setup = replace(setup, settings=replace(setup.settings, baseline="auto"))
-        setup = settle_rates_(config, setup, Progress(Terminal()))
-        setup = take_target(setup, Progress(Terminal()))
+        setup, _ = settle_search_(config, setup, [], Progress(Terminal()))
         references = find_baselines(setup, Progress(Terminal()), None).find_for_other_job(outcome)
         content = {"command_id": setup.invocation.sweep.command_id, "problem_id": identify_problem(setup)}
         write_baselines(record.directory / FILE, content | {"runs": references.by_role})

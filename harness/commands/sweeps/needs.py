@@ -17,6 +17,7 @@ from harness.runner.baselines.comparison import needs_timings
 from harness.runner.baselines.origin import run_key
 from harness.runner.baselines.setups import FOUND, make_sequential_baseline, match_run_length
 from harness.runner.baselines.training import lift_limit
+from harness.runner.defaults.keys import BATCH, UNTIL_TARGET
 from harness.runner.setup import Setup
 
 
@@ -57,7 +58,8 @@ def find_needs(config: DictConfig, setup: Setup) -> Needs:
     is_chosen_by_harness = setup.settings.baseline in (*FOUND, "tuned")  # unlike "none", or the id of a run
     if not (can_wait and needs_timings(setup) and is_chosen_by_harness):
         return needs
-    may_end_early = setup.settings.budget.may_end_early  # the run's length is then unknown, so assume the longest
+    takes_end = UNTIL_TARGET in setup.open_settings and setup.settings.target.level is None
+    may_end_early = setup.settings.budget.may_end_early or takes_end  # its length is then unknown; assume the longest
     baseline = make_sequential_baseline(match_run_length(setup, outcome=None) if may_end_early else setup)
     # The baseline's job also times the algorithm on one worker, whose servers may have GPUs of their own.
     has_gpu_servers = setup.hardware.has_gpus and setup.algorithm.known_settings.servers_on == "devices"
@@ -88,6 +90,8 @@ def must_run_alone(setup: Setup) -> bool:
     """
     hardware = setup.hardware
     if not isinstance(hardware, Simulated) or setup.settings.checkpoint.is_on:
+        return True
+    if BATCH in setup.open_settings and measures_cores(setup):  # the twin times its steps only after its search
         return True
     return hardware.values_on != 1 or not all(isinstance(device, Roofline | Fixed) for device in hardware.devices)
 

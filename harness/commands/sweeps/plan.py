@@ -32,6 +32,7 @@ from harness.problems.users.custom.supervised import Supervised
 from harness.runner.build import build_setup
 from harness.runner.building.folder_name import name_folder_
 from harness.runner.defaults.batch import find_num_workers
+from harness.runner.rates.taken_target import describe_start
 from harness.runner.settings import WORKERS
 from harness.settings.default_problem import LAYERED_PROBLEM, USUAL_PROBLEM, list_default_problems
 from harness.settings.invocation import Invocation, make_current, restored
@@ -56,6 +57,7 @@ class SweepJob:
         training: the identity of its training, which other jobs may reuse; None if it always trains by itself.
         needs: what the job needs of Slurm.
         measures_cores: whether it is a real run, or a twin that times its step.
+        start: the result of `describe_start`, if the job searches.
         inherited: further overrides, by which it takes what the sweep's finished jobs have had; see `siblings.py`.
     """
 
@@ -71,6 +73,7 @@ class SweepJob:
     needs: Needs = field(default_factory=Needs)
     measures_cores: bool = False
     inherited: Sequence[str] = ()
+    start: tuple[str, dict[str, Any]] | None = None
 
     def for_launcher(self) -> list[str]:
         """Return the job's overrides with its folder and number, since launchers number their jobs anew."""
@@ -96,6 +99,7 @@ class JobChecks:
         self.measures_cores: dict[tuple[str, ...], bool] = {}
         self.avoids_devices: dict[tuple[str, ...], bool] = {}
         self.trainings: dict[tuple[str, ...], Training | None] = {}
+        self.starts: dict[tuple[str, ...], tuple[str, dict[str, Any]] | None] = {}
         self.needs: dict[tuple[str, ...], Needs] = {}
         self.settings: dict[tuple[str, ...], Settings] = {}  # to recognise saved jobs; only filled for a resumed sweep
         self.inherited: dict[tuple[str, ...], list[str]] = {}  # the further overrides with which a job was built
@@ -352,6 +356,7 @@ def _check_job(checks: JobChecks, overrides: tuple[str, ...], number: int) -> Ma
                 with suppress(UserError):  # the job reports that
                     setup.problem.import_code()  # `find_overwritten_file` looks at the files that this opens
             checks.trainings[overrides] = identify_training(setup)
+            checks.starts[overrides] = describe_start(config, setup)
             checks.needs[overrides] = find_needs(config, setup)
     except MISTAKES:
         raise
@@ -387,7 +392,7 @@ def _make_job(checks: JobChecks, number: int, fitted: Fitted, folder: str = "") 
     runs_alone = checks.runs_alone.get(fitted.overrides, True)
     job = SweepJob(number, list(fitted.overrides), folder, label(overrides, varies), fitted.refusal, runs_alone)
     job = replace(job, measures_cores=checks.measures_cores.get(fitted.overrides, False))
-    job = replace(job, inherited=checks.inherited.get(fitted.overrides, ()))
+    job = replace(job, inherited=checks.inherited.get(fitted.overrides, ()), start=checks.starts.get(fitted.overrides))
     avoids_devices = checks.avoids_devices.get(fitted.overrides, False)
     needs = checks.needs.get(fitted.overrides, Needs())
     return replace(job, avoids_devices=avoids_devices, training=checks.trainings.get(fitted.overrides), needs=needs)

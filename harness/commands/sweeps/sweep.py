@@ -24,6 +24,7 @@ from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.plan import SweepJob, choices, plan
 from harness.commands.sweeps.resume import begin, extend, how_to_continue
 from harness.commands.sweeps.saved import HYDRA_FILE, SavedJob, SavedSweep
+from harness.commands.sweeps.siblings import drop_seed
 from harness.commands.sweeps.side_by_side import LaunchJob, run_side_by_side
 from harness.commands.sweeps.slurm_journal import read_cluster, settle_sweep
 from harness.commands.sweeps.tape_folder import offer_tape_folder, open_tape_folder
@@ -31,6 +32,7 @@ from harness.commands.sweeps.twin_steps import time_twins
 from harness.compare.text.sentences import counted
 from harness.errors import UserError, WorkerFailed, require
 from harness.records.record import Record
+from harness.runner.rates.taken_target import write_starts
 from harness.runner.resume.lock import lock_folder
 from harness.settings.folders import shown
 from harness.settings.varied import parsed, settings_of
@@ -89,6 +91,7 @@ def sweep(
         elif saved is not None and is_slurm(config.hydra):
             extend(saved, arguments, _describe_jobs(jobs))  # so that a later `resume=` keeps this launcher and nodes
         OmegaConf.save(config, directory / HYDRA_FILE)
+        _list_starts(directory, jobs)
         finished_folders = [directory / ended.folder for ended in finished.values()]
         if note := explain_changed_files(finished_folders, _read_runs_dir(config)):
             Terminal().say(f"note: {note}")
@@ -110,6 +113,15 @@ def _check_cluster(config: DictConfig, directory: Path) -> None:
         now = config.hydra.launcher.nodes
         if before not in (None, now):
             Terminal().say(f"note: hydra.launcher.nodes was {before}, and is {now}: each number of hosts has its rows")
+
+
+def _list_starts(directory: Path, jobs: Sequence[SweepJob]) -> None:
+    """Tell the jobs that search how many rows there are, and which kinds of job compete for a target."""
+    ordered = sorted(jobs, key=lambda job: sorted(job.overrides))  # whatever order the values were typed in
+    entries = dict(job.start for job in ordered if job.start is not None)
+    rows = {drop_seed(job.overrides) for job in jobs if job.start is not None}
+    if rows:
+        write_starts(directory, len(rows), list(entries.values()))
 
 
 def _describe_jobs(jobs: Sequence[SweepJob]) -> list[SavedJob]:

@@ -3,7 +3,6 @@
 cases       the rows of the answer, from the command line
 targets     the trials that give them a target, if they have none
 study       the trials that tune them, and the runs with fresh seeds; `harness.tuning` has the searches
-starts      where the search of a row starts
 executing   one trial or run, in any process
 pool        the processes that run trials; journal records the finished trials
 decided     the targets and the winning settings that a resume reads from the journal

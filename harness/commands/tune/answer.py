@@ -38,9 +38,9 @@ from harness.records.baselines import Reference, add_baselines, shrink_curve
 from harness.records.record import Record
 from harness.records.speedup import Speedup
 from harness.runner.advice.remedies import merge_overrides
-from harness.runner.baselines.trials import stop_at_target, why_missed
 from harness.runner.checks.streams import suggest_stream_length
 from harness.runner.program.timed_as import describe_sources
+from harness.runner.rates.running import stop_at_target, why_missed
 from harness.settings.folders import shown
 from harness.target import is_rough
 from harness.terminal.calls import describe_call
@@ -222,7 +222,7 @@ def _list_winning_settings(winner: BestRow) -> list[str]:
     if seed != settings.seed:
         overrides.append(f"seed={seed}")
     if run.taken_from is not None:
-        overrides.append(run.taken_from.format_override(settings.target))
+        overrides += run.taken_from.list_overrides()
     overrides += suggest_stream_length(run)
     overrides.append(f"budget.epochs={run.epochs:g}")
     if run.settings.budget.until_target:

@@ -15,20 +15,20 @@ from harness.records.canonical import digest
 from harness.records.mixed_loss import AVERAGED
 from harness.runner.baselines.origin import describe_hardware
 from harness.runner.baselines.setups import make_matching_baseline
-from harness.runner.baselines.trials import compute_step_epochs, why_not_tunable
-from harness.runner.baselines.tuned import pose_baseline_question
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.data_turns import take_turn_to_load
 from harness.runner.identity import describe_run
 from harness.runner.prediction.checks import describe_lack_of_losses
+from harness.runner.rates.questions import pose_baseline_question, pose_row_question
+from harness.runner.rates.running import why_not_tunable
 from harness.runner.setup import Setup
 from harness.settings.arguments import read_setting_key
 from harness.settings.composing import composed, quoted
 from harness.settings.invocation import replace_overrides
 from harness.settings.mistakes import MISTAKES, sentence
-from harness.tuning.settings import Question
+from harness.tuning.ladder import Question
 from harness.tuning.trials import BATCH, RATE, Settings
 
 WORKERS = "hardware.num_workers"
@@ -46,7 +46,6 @@ class Case:
         is_sequential: whether the case is the run's sequential baseline.
         is_real: whether the run uses real hardware, and so needs this machine for itself.
         folder: the folder of the run's record; "" for a trial.
-        steps: if not 0, the run only times this many steps, and has no target.
         mixed_loss: how the tuning evaluates a loss of means and sums (harness/records/mixed_loss.py).
     """
 
@@ -56,7 +55,6 @@ class Case:
     is_sequential: bool = False
     is_real: bool = False
     folder: str = ""
-    steps: int = 0
     mixed_loss: str | None = AVERAGED
 
     def config(self, *more: str) -> DictConfig:
@@ -188,7 +186,7 @@ def group_by_baseline(rows: Sequence[TuningRow]) -> list[tuple[TuningRow, list[T
         if key not in groups:
             case = replace(row.case, is_sequential=True)
             cheap = _find_cheapest_case(case, row.setup) if sequential.problem.kernel is None else case
-            question = pose_baseline_question(row.setup, case, cheap)
+            question = replace(pose_baseline_question(sequential, case, cheap), epochs=row.question.epochs)
             groups[key] = TuningRow(case, cheap, row.setup, row.varied, question), []
         _, matched = groups[key]
         matched.append(row)
@@ -230,10 +228,7 @@ def _build_row(case: Case, distinctive: Sequence[str], keys: Sequence[str], tune
     cheap = case if needs_machine else _find_cheapest_case(case, setup)
     if tunes_batch and BATCH not in keys and "batch_size" in config.algorithm and _has_free_batch(case, setup):
         keys = [BATCH, *keys]
-    starts = _read_start_values(setup, keys)
-    # A batch size of 1 selects the problem's native kernel, which has another baseline.
-    least_batch = 1 if setup.problem.kernel is None else 2
-    question = Question(case, cheap, algorithm.learning_rate, starts, compute_step_epochs(setup), least_batch)
+    question = pose_row_question(setup, make_matching_baseline(setup), case, cheap, _read_start_values(setup, keys))
     return TuningRow(case, cheap, setup, _drop_keys(distinctive, "algorithm", "hardware", WORKERS), question)
 
 

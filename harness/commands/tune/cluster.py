@@ -16,7 +16,7 @@ from harness.commands.slurm.submitting import ONE_CPU, needs_cpus
 from harness.commands.sweeps.launchers import is_slurm
 from harness.commands.sweeps.plan import combinations
 from harness.commands.tune.cases import TuningRow
-from harness.commands.tune.executing import run_trial
+from harness.commands.tune.executing import run_case
 from harness.commands.tune.pool import compose_launcher
 from harness.settings.composing import composed, quoted
 from harness.settings.mistakes import MISTAKES
@@ -52,7 +52,7 @@ class SlurmCluster:
 
     def run_trials(self, folder: Path, num_gpus: int | None, trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
         """Run each trial as a job with at most `num_gpus` GPUs, and yield it as soon as it has ended."""
-        with closing(self._call_all(folder, [partial(run_trial, trial) for trial in trials], num_gpus)) as results:
+        with closing(self._call_all(folder, [partial(run_case, trial) for trial in trials], num_gpus)) as results:
             for index, result in results:
                 yield trials[index], result
 

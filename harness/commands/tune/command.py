@@ -25,7 +25,6 @@ from harness.commands.tune.recipe_option import USUAL_FOLDER
 from harness.commands.tune.recipe_rows import add_recipe_settings, check_recipe_rows
 from harness.commands.tune.recipe_schedule import WITHOUT_SCHEDULE, list_scheduled_rows, replace_schedule
 from harness.commands.tune.recipes import write_recipes
-from harness.commands.tune.repeats import LongestTrials
 from harness.commands.tune.scaling import ScalingRows, scalings
 from harness.commands.tune.stored_rows import ResumedRows, list_default_problems
 from harness.commands.tune.study import grouped, study
@@ -209,8 +208,8 @@ def _run_study(
             most_gpus = int(on_gpu or keeps_devices()), None  # in the same order; None takes the launcher's GPUs
             pools = [partial(cluster.run_trials, folder / "jobs", most) for most in most_gpus]
         run = partial(_run_trials, journal=journal, pools=pools, forecast=forecast, show_progress=show_progress)
-        rows = driven(take_targets(rows, progress.say, journal), run)
-        answers = driven(search(rows), partial(_answer_trials, journal=journal, repeats=LongestTrials(rows), run=run))
+        rows = driven(take_targets(rows, progress.say, journal, options.recipe), run)
+        answers = driven(search(rows), run)
         show_progress()  # a resumed tuning may have run no trial
     for contest, _ in answers:
         contest.amend_records()
@@ -218,27 +217,6 @@ def _run_study(
             first = contest.baseline.winner.runs[next(iter(contest.baseline.summaries))]
             remember_baseline(contest.baseline.winner.row.setup, Record(Path(first.record)))
     return answers
-
-
-def _answer_trials(
-    trials: list[Trial], journal: Journal, repeats: LongestTrials, run: Callable[[list[Trial]], list[Result]]
-) -> list[Result]:
-    """Return the results of trials, and run none that repeats another. A trial in the journal keeps its own result."""
-    results: dict[Trial, Result] = {}
-    journalled = [trial for trial in trials if journal.get(trial)]
-    pending = journalled or repeats.choose_new(trials)  # `run` only looks up journalled trials, which may answer others
-    while pending:
-        for trial, result in zip(pending, run(pending), strict=True):
-            results[trial] = result
-            repeats.add(trial, result)
-        pending = repeats.choose_new([trial for trial in trials if trial not in results])
-    for trial in trials:
-        if trial not in results:
-            shared = repeats.find_result(trial)
-            assert shared is not None
-            results[trial] = shared
-            journal.add(trial, shared)  # a resume reads from the journal which rates a row has tried
-    return [results[trial] for trial in trials]
 
 
 def _run_trials(

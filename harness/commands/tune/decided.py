@@ -11,9 +11,10 @@ from statistics import geometric_mean
 
 from harness.commands.tune.cases import Case, TuningRow
 from harness.commands.tune.journal import Journal
+from harness.records.migrations.searches import compute_earlier_level
 from harness.runner.baselines.tuned import RESERVE
 from harness.tuning.learning_rate import BestRate
-from harness.tuning.level import Learning
+from harness.tuning.level import Learning, read_learning
 from harness.tuning.settings import Tuned
 from harness.tuning.trials import RATE, Result, Settings
 
@@ -33,6 +34,7 @@ def find_taken_learning(journal: Journal, rows: Sequence[TuningRow]) -> Learning
     for row in rows:
         cases += [journal.identify(row.case), journal.identify(row.cheap)]
     trainings = set(map(_identify_training, cases))
+    target = rows[0].setup.settings.target
     overrides: set[str] = set()
     learnings = []
     for trial, result in journal.list_trials():
@@ -40,18 +42,18 @@ def find_taken_learning(journal: Journal, rows: Sequence[TuningRow]) -> Learning
         if _identify_training(trial.case) not in trainings:
             continue
         overrides.update(trial.case.overrides)
-        if result is not None and result.initial is not None and result.halfway is not None:
-            rate = dict(trial.settings)[RATE]
-            learnings.append(Learning(rate, trial.stop_epochs, result.initial, result.halfway))
-    target = rows[0].setup.settings.target
-    taken = [learning for learning in learnings if learning.format_override(target) in overrides]
-    choose_best = max if target.rises else min  # a level is rounded, so several runs may give the same one
-    return choose_best(taken, key=lambda learning: learning.halfway, default=None)
+        if result is not None and trial.kind == "curve" and result.curve:
+            metric = trial.metric or target.metric
+            learning = read_learning(dict(trial.settings)[RATE], result.curve, replace(target, metric=metric))
+            learnings += [learning, replace(learning, level=compute_earlier_level(learning.initial, learning.best))]
+    taken = [learning for learning in learnings if overrides.issuperset(learning.list_overrides())]
+    sign = 1 if target.rises else -1  # a level is rounded, so several runs may give the same one
+    return max(taken, key=lambda learning: (learning.epochs, sign * learning.best), default=None)
 
 
 def _identify_training(case: Case) -> frozenset[str]:
     """Return a case's overrides, without those that a tuning adds when it takes a target."""
-    added = ("target.loss=", "target.value=", "budget.")
+    added = ("target.loss=", "target.value=", "target.metric=", "budget.")
     return frozenset(word for word in case.overrides if not word.lstrip("+").startswith(added))
 
 
@@ -76,6 +78,6 @@ def _average_epochs(journal: Journal, row: TuningRow, others: Settings) -> dict[
     cases = journal.identify(row.case), journal.identify(row.cheap)
     epochs_by_rate: dict[float, dict[int, float]] = {}  # the inner keys are the seeds, whose last trials count
     for trial, result in journal.list_trials():
-        if result is not None and trial.case in cases and trial.settings[:-1] == others:
+        if result is not None and trial.kind == "race" and trial.case in cases and trial.settings[:-1] == others:
             epochs_by_rate.setdefault(dict(trial.settings)[RATE], {})[trial.seed] = result.epochs
     return {rate: geometric_mean(by_seed.values()) for rate, by_seed in epochs_by_rate.items()}

@@ -1,6 +1,5 @@
-"""Runs one trial, or one final run with a fresh seed, in any process."""
+"""Composes and runs one trial, or one final run with a fresh seed, in any process."""
 
-import math
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
@@ -17,13 +16,12 @@ from harness.records.index import RunIndex
 from harness.records.mixed_loss import POOLED
 from harness.records.tracking import Files
 from harness.runner.baselines.training import measure_baseline
-from harness.runner.baselines.trials import score_trial, stop_at_target, try_setup
 from harness.runner.baselines.tuned import make_baseline_with, make_final_baseline
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup
 from harness.runner.data_turns import take_turn_to_load
-from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
+from harness.runner.rates.running import run_trial, score_trial, stop_at_target
 from harness.runner.run import execute_and_record
 from harness.runner.setup import Setup
 from harness.runner.twin.measuring import recall_own_steps
@@ -40,11 +38,10 @@ def as_overrides(settings: Settings) -> list[str]:
     return [f"{key}={value}" for key, value in settings]
 
 
-def run_trial(trial: Trial) -> Result:
-    """Run a trial and return its result. The trial's case decides which of three kinds of run it is.
+def run_case(trial: Trial) -> Result:
+    """Compose the case of a trial, run it, and return its result.
 
-    With `case.steps`, only that many steps are timed, for a prediction. With `case.folder`, it is a final run with a
-    fresh seed, which leaves a record. With neither, it is a trial of the search, which leaves none.
+    With `case.folder`, it is a final run with a fresh seed, which leaves a record. A trial of the search leaves none.
 
     Raises:
         UserError: if no trial of its case can have a result, or its record cannot be written.
@@ -53,8 +50,6 @@ def run_trial(trial: Trial) -> Result:
     assert isinstance(case, Case)
     overrides = [] if case.is_sequential else as_overrides(trial.settings)
     overrides += [f"seed={trial.seed}", "baseline=none"]
-    if case.steps:
-        overrides += [f"budget.steps={case.steps}", "budget.epochs=null", "target.resolution=null"]
     try:
         config = case.config(*overrides)
         with take_turn_to_load(config):
@@ -66,10 +61,8 @@ def run_trial(trial: Trial) -> Result:
         baseline = make_baseline_with(setup, trial.settings) if case.is_sequential else None
     except UserError as error:
         return Result(error=scrubbed(str(error)), is_refused=True)
-    if case.steps:
-        return _time_budget(setup)
     if not case.folder:
-        return try_setup(baseline or setup, trial.seed, trial.stop_epochs)
+        return run_trial(baseline or setup, trial)
     setup = replace(setup, tracking=Files())  # W&B gets the record at the end of the tuning, with its speedups
     if baseline is not None:
         return _run_baseline(make_final_baseline(setup, trial.settings, trial.seed, trial.stop_epochs))
@@ -94,20 +87,6 @@ def _run_baseline(setup: Setup) -> Result:
     outcome, record = measure_baseline(setup, RunIndex(Path(setup.settings.runs_dir)), _make_silent_progress())
     assert record is not None
     return replace(score_trial(setup, outcome), record=str(record.directory.absolute()))
-
-
-def _time_budget(setup: Setup) -> Result:
-    """Run a setup to the end of its budget, and return its epochs and its time."""
-    no_early_end: dict[str, Any] = {"seconds": None, "until_target": False, "patience": None, "min_delta": 0.0}
-    budget = replace(setup.settings.budget, observations=1, **no_early_end)
-    setup = replace(setup, settings=replace(setup.settings, budget=budget))
-    outcome = execute_setup(setup, describe_run(setup, config={}, group=None), "", _make_silent_progress())
-    if isinstance(outcome.failure, KeyboardInterrupt):
-        raise outcome.failure
-    if outcome.failure is not None:
-        return Result(error=scrubbed(str(outcome.failure)))
-    # The end of the budget stands for the target: no gap to it is left, and a longer trial would get no further.
-    return Result(outcome.summary["progress/epoch"], outcome.summary["time/run_s"], left=0.0, spent_epochs=math.inf)
 
 
 def _make_silent_progress() -> Progress:

@@ -6,8 +6,8 @@ from collections.abc import Hashable, Sequence
 from harness.commands.tune.cases import Case, TuningRow
 from harness.tuning.trials import BATCH, Trial
 
-BASELINE = 16  # the usual number of trials in the search for a baseline's settings
-ROW = 6  # that number for a row that tunes its learning rate, and perhaps its batch size
+BASELINE = 28  # the usual number of trials in the search for a baseline's settings
+ROW = 16  # that number for a row that tunes its learning rate, and perhaps its batch size
 OTHER = 8  # the further trials for each other setting that a row tunes
 UNFINISHED = 3  # a search that has exceeded its usual number is expected to need this many more
 

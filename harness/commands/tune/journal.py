@@ -8,9 +8,8 @@ import json
 import math
 import os
 import re
-from dataclasses import asdict, fields, replace
+from dataclasses import asdict, replace
 from pathlib import Path
-from typing import Any
 
 from harness.commands.tune.cases import Case
 from harness.commands.tune.folder import MAY_CHANGE, read_arguments
@@ -19,12 +18,13 @@ from harness.errors import UserError, unwritable
 from harness.records import mixed_loss
 from harness.records.canonical import to_json
 from harness.records.dependencies import WrittenFiles
+from harness.records.migrations.tunings import migrate_trial
 from harness.records.record import Record
 from harness.records.secret_values import hide_arguments
 from harness.settings.arguments import of_hydra, read_setting_key
 from harness.settings.folders import TUNING_FILE
 from harness.settings.saved_command import SavedCommand
-from harness.tuning.trials import Result, Trial
+from harness.tuning.trials import Result, Trial, build_from
 
 TRIALS = "trials.jsonl"
 
@@ -149,19 +149,8 @@ class Journal:
 
 
 def _parse_line(line: bytes) -> tuple[Trial, Result]:
-    entry = json.loads(line)
-    trial = _build_from(Trial, entry)
+    entry = migrate_trial(json.loads(line))
+    trial = build_from(Trial, entry)
     if isinstance(entry["case"], dict):
-        trial = replace(trial, case=_build_from(Case, entry["case"]))
-    return trial, _build_from(Result, entry["result"])
-
-
-def _build_from(cls: Any, entry: dict[str, Any]) -> Any:
-    """Build a dataclass from those of its fields that a JSON object has."""
-    return cls(**{field.name: _decode_value(entry[field.name]) for field in fields(cls) if field.name in entry})
-
-
-def _decode_value(value: Any) -> Any:
-    if isinstance(value, list):
-        return tuple(map(_decode_value, value))
-    return math.inf if value == "inf" else value
+        trial = replace(trial, case=build_from(Case, entry["case"]))
+    return trial, build_from(Result, entry["result"])

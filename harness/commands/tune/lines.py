@@ -54,7 +54,7 @@ def sentences(contest: TunedRows, scalings: Sequence[ScalingRows]) -> Iterator[t
 def _describe_conditions(setup: Setup) -> Iterator[tuple[str, str]]:
     """Yield a label and a sentence for a target that the tuning has taken, and for the sources of its times."""
     if setup.taken_from is not None:
-        yield "target", f"none was set; {setup.taken_from.explain(setup.settings.target)}"
+        yield "target", f"none was set; {' '.join(setup.taken_from.list_overrides())} {setup.taken_from.explain()}"
     if setup.timed_as is not None:
         yield "timed as", describe_sources(setup)
     if setup.scaling.note:

@@ -18,7 +18,7 @@ from omegaconf import DictConfig, open_dict, read_write
 
 from hardware.real.cores.idle_cores import choose_job_cpus
 from harness.commands.job_server import start_job_server
-from harness.commands.tune.executing import run_trial
+from harness.commands.tune.executing import run_case
 from harness.environment.process_pool import ProcessPool
 from harness.environment.sizes import PROCESSES, check_on_cores
 from harness.errors import UserError, require
@@ -34,7 +34,7 @@ _DIED = "a process of the tuning {}: if memory has run out, resume it with --job
 
 def here(trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
     """Run trials in this process, one after the other."""
-    return ((trial, run_trial(trial)) for trial in trials)
+    return ((trial, run_case(trial)) for trial in trials)
 
 
 @contextmanager
@@ -50,7 +50,7 @@ def processes(count: int) -> Iterator[Pool]:
 
 def _run_on_one_thread(trial: Trial) -> Result:
     torch.set_num_threads(1)
-    return run_trial(trial)
+    return run_case(trial)
 
 
 def read_hydra_settings(overrides: Sequence[str]) -> tuple[list[str], int | None]:
@@ -126,7 +126,7 @@ def compose_launcher(overrides: Sequence[str]) -> tuple[ConfigLoaderImpl, DictCo
 
 def _run_job(path: Path, config: DictConfig) -> Result:
     trial = pickle.loads(path.read_bytes())[config.trial]
-    result = run_trial(trial)
+    result = run_case(trial)
     unfinished = path.with_name(f"unfinished-{config.trial}")
     unfinished.write_bytes(pickle.dumps((trial, result)))
     unfinished.replace(path.with_name(f"result-{config.trial}.pickle"))

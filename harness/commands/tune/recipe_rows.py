@@ -63,8 +63,8 @@ def format_command(row: TuningRow, added: Sequence[str] = ()) -> str:
     """Return the command or the call in Python that measures a recipe for a row's problem, with added overrides."""
     case = row.case
     if is_python_caller():
-        taken = row.setup.taken_from and row.setup.taken_from.format_override(row.setup.settings.target)
-        in_call = [override for override in case.overrides if override != taken]  # the caller has not passed that one
+        taken = row.setup.taken_from.list_overrides() if row.setup.taken_from else []
+        in_call = [override for override in case.overrides if override not in taken]  # the caller has not passed those
         changes = find_changes(in_call, [*list_recipe_settings(row.setup, case.hidden), *added])
         return describe_call("tune", changes["settings"], changes["dropped"], "recipe=True")
     command = format_recipe_command(row.setup, [case.config_dir] if case.config_dir else [], case.hidden)

@@ -14,8 +14,8 @@ from harness.commands.tune.efficiency import has_same_optimizer
 from harness.commands.tune.study import grouped
 from harness.compare.grouping.statistics import CONFIDENCE, student
 from harness.tuning.critical_batch import CriticalBatch, fitted
-from harness.tuning.learning_rate import SEEDS
-from harness.tuning.trials import BATCH, RATE, Search, Trial, together
+from harness.tuning.ladder import time_steps
+from harness.tuning.trials import BATCH, RATE, Search, together
 
 BEYOND = 2  # predictions go this factor above the most workers that were tuned, and below the smallest measured batch
 
@@ -101,11 +101,9 @@ def _predict_entry(
     time_s = None
     epochs = steps * batch / row.setup.problem.num_samples
     if not row.case.is_real:
-        rate = min(dict(tuned.winner.settings)[RATE] for tuned in rows) / 2  # it is only timed, but must not diverge
-        settings = (*nearest.winner.settings[:-1], (RATE, rate))  # the rate is always the last setting
-        case = replace(row.case.with_workers(count), steps=math.ceil(steps))
-        (timed,) = yield [Trial(case, settings, seed=SEEDS[0], stop_epochs=math.inf)]  # the caller sends its result
-        time_s = timed.time_s * epochs / timed.epochs if timed.reached else None  # `reached`: it ran without failing
+        others = nearest.winner.settings[:-1]  # the rate is always the last setting
+        timed = yield from time_steps(row.case.with_workers(count), others)
+        time_s = None if timed.error else epochs * timed.epoch_s
     entry: Entry = {"algorithm": row.series[0], "hardware": row.series[1], "num_workers": count, "predicted": True}
     entry |= {"global_batch": batch, "steps_to_target": steps, "epochs_to_target": epochs, "time_to_target_s": time_s}
     entry["speedup"] = baseline.mean().value / time_s if baseline and time_s else None

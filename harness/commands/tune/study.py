@@ -1,8 +1,8 @@
 """The whole tuning as one search: tune all rows and their baselines, then run the winners with fresh seeds.
 
 The values of a synchronous algorithm do not depend on the hardware. So its trials run once for all machines, on the
-quickest simulation, and only one for each batch size is timed on each machine. Asynchronous algorithms, native kernels
-and real GPUs have all their trials on their own machine. A baseline is tuned before its rows, which start from it.
+quickest simulation, and only a few steps are timed on each machine. Asynchronous algorithms, native kernels and real
+GPUs have all their trials on their own machine. A baseline and its rows share one ladder (`harness/tuning/ladder.py`).
 
 If a fresh seed misses the target within five times the epochs of the trials, the next smaller learning rate runs with
 other seeds. That happens at most twice.
@@ -19,10 +19,11 @@ from harness.commands.tune.decided import DecidedRow, find_choice
 from harness.commands.tune.executing import as_overrides
 from harness.commands.tune.forecast import Forecast
 from harness.commands.tune.journal import Journal
-from harness.commands.tune.starts import start_near
 from harness.runner.baselines.tuned import RESERVE
+from harness.runner.rates.questions import make_start
+from harness.tuning.ladder import Ladder
 from harness.tuning.learning_rate import point_of, rate_at
-from harness.tuning.settings import Tuned, tuned
+from harness.tuning.settings import Tuned, tune_settings
 from harness.tuning.trials import RATE, Result, Search, Settings, Trial, together
 
 RETREATS = 2  # the most times that a winner's learning rate is lowered because a fresh seed has missed the target
@@ -114,43 +115,16 @@ def grouped[Item](items: Iterable[Item], key: Callable[[Item], tuple]) -> list[l
 def _tune_group(
     baseline: TuningRow, rows: Sequence[TuningRow], has_rivals: bool, choose: Choose
 ) -> Search[list[DecidedRow]]:
-    """Tune a baseline, and then the rows that it matches.
+    """Tune a baseline and the rows that it matches, on one ladder.
 
     Args:
         has_rivals: whether other baselines have its target, which may then come from another optimizer.
     """
     learning = baseline.setup.taken_from
-    if learning is None or has_rivals:
-        search = tuned(baseline.question)
-    else:  # one worker has passed the target halfway through that training
-        search = tuned(replace(baseline.question, rate=learning.rate), learning.epochs / 2)
-    sequential = yield from choose(baseline, search)
-    choices = [sequential]
-    all_series = grouped(rows, lambda row: row.series)  # each keeps the order of the numbers of workers
-    for of_series in (yield from together([_tune_in_turn(series, sequential, choose) for series in all_series])):
-        choices += of_series
-    return choices
-
-
-def _tune_in_turn(rows: Sequence[TuningRow], sequential: DecidedRow, choose: Choose) -> Search[list[DecidedRow]]:
-    """Tune rows one after the other. The first search starts from the baseline, and each other from the last result."""
-    choices = []
-    near = sequential
-    for row in rows:
-        choice = yield from choose(row, _tune_row(row, near))
-        choices.append(choice)
-        if choice.tuned.time_s < math.inf:
-            near = choice
-    return choices
-
-
-def _tune_row(row: TuningRow, near: DecidedRow) -> Search[Tuned]:
-    """Search for a row's settings. Its trials go to further seeds only if the learning rate is all that it tunes."""
-    question, epochs = start_near(row, near)
-    best = yield from tuned(question, epochs, confirms=not question.others)
-    if best.time_s == math.inf and question.others != row.question.others:  # the row may refuse the other's batch
-        best = yield from tuned(row.question, confirms=False)
-    return best
+    start = make_start(baseline.question, baseline.setup.settings.target)
+    ladder = Ladder(start, rate=None if learning is None or has_rivals else learning.rate)
+    searches = [choose(row, tune_settings(ladder, baseline.question, row.question)) for row in (baseline, *rows)]
+    return (yield from together(searches))
 
 
 def _run_fresh_seeds(choice: DecidedRow, num_seeds: int, folder: Path, say: Callable[[str], None]) -> Search[BestRow]:

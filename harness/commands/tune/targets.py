@@ -10,20 +10,24 @@ from dataclasses import replace
 from harness.commands.tune.cases import TuningRow, baselines_of
 from harness.commands.tune.decided import find_taken_learning
 from harness.commands.tune.journal import Journal
-from harness.runner.baselines.taken_target import count_budget_epochs, set_target
-from harness.runner.baselines.trials import MOST_EPOCHS, stop_at_target
 from harness.runner.baselines.tuned import ROOM
 from harness.runner.checks.budget import why_length_matters
+from harness.runner.rates.questions import list_target_metrics, make_start
+from harness.runner.rates.running import MOST_EPOCHS, stop_at_target
+from harness.runner.rates.taken_target import set_target
 from harness.runner.setup import Setup
-from harness.tuning.level import Learning, find_best_learning
+from harness.tuning.level import Learning, find_easiest_learning
 from harness.tuning.trials import Search, together
 
 
-def take_targets(rows: Sequence[TuningRow], say: Callable[[str], None], journal: Journal) -> Search[list[TuningRow]]:
+def take_targets(
+    rows: Sequence[TuningRow], say: Callable[[str], None], journal: Journal, is_for_recipe: bool = False
+) -> Search[list[TuningRow]]:
     """Search for the targets that rows lack, and return all rows with a target.
 
     The rows of one problem and metric share a target on both clocks. If they have several baselines, as for several
-    optimizers, they get the easiest of their targets, which all of these can reach.
+    optimizers, they get the easiest of their targets, which all of these can reach. A recipe keeps its target
+    as a training loss, so it takes none on the test set.
 
     Raises:
         UserError: if sequential training does not improve the target's metric.
@@ -32,37 +36,34 @@ def take_targets(rows: Sequence[TuningRow], say: Callable[[str], None], journal:
     for row in rows:
         if row.setup.settings.target.level is None:
             rows_by_task.setdefault(_identify_task(row), []).append(row)
-    learnings = yield from together([_find_easiest_learning(sharing, journal) for sharing in rows_by_task.values()])
+    searches = [_find_learning(sharing, journal, is_for_recipe) for sharing in rows_by_task.values()]
+    learnings = yield from together(searches)
     easiest = dict(zip(rows_by_task, learnings, strict=True))
 
     completed = []
     notes = []
     for row in rows:
-        target = row.setup.settings.target
-        if target.level is not None:
+        if row.setup.settings.target.level is not None:
             completed.append(row)
             continue
         learning = easiest[_identify_task(row)]
         completed.append(_complete_row(row, learning))
-        notes.append(f"note: {row.setup.choices['problem']} has no target, so one is taken: {learning.explain(target)}")
+        taken = f"{' '.join(learning.list_overrides())} {learning.explain()}"
+        notes.append(f"note: {row.setup.choices['problem']} has no target, so one is taken: {taken}")
     for note in dict.fromkeys(notes):
         say(note)
     return completed
 
 
-def _find_easiest_learning(rows: Sequence[TuningRow], journal: Journal) -> Search[Learning]:
+def _find_learning(rows: Sequence[TuningRow], journal: Journal, is_for_recipe: bool) -> Search[Learning]:
     """Search for the sequential run from which some rows take their common target, unless the journal shows it."""
     taken = find_taken_learning(journal, rows)
     if taken is not None:
         return taken
     target = rows[0].setup.settings.target
-    searches = []
-    for row in baselines_of(rows):
-        epochs = count_budget_epochs(row.setup)
-        searches.append(find_best_learning(row.cheap, target, row.question.rate, epochs, row.question.step_epochs))
-    learnings = yield from together(searches)
-    choose = min if target.rises else max
-    return choose(learnings, key=lambda learning: learning.level)
+    starts = [make_start(row.question, target) for row in baselines_of(rows)]
+    metrics = [target.metric] if is_for_recipe else list_target_metrics(rows[0].setup)
+    return (yield from find_easiest_learning(starts, metrics))
 
 
 def _identify_task(row: TuningRow) -> tuple[str, str, bool]:
@@ -79,7 +80,7 @@ def _complete_row(row: TuningRow, learning: Learning) -> TuningRow:
     overrides = [f"budget.{name}={value}" for name, value in limits.items()]
     settings = replace(row.setup.settings, budget=replace(row.setup.settings.budget, **limits))  # type: ignore[arg-type]
     setup = replace(row.setup, settings=settings, invocation=row.setup.invocation.add_overrides(overrides))
-    overrides.append(learning.format_override(settings.target))
+    overrides += learning.list_overrides()
     case = row.case.with_overrides(overrides)
     cheap = row.cheap.with_overrides(overrides)
     question = replace(row.question, case=case, cheap_case=cheap)

@@ -14,7 +14,7 @@ KEY = "format"  # the files of releases up to 0.20 lack this key, and have forma
 MANIFEST_FORMAT = 2  # it holds for the other files of the run too
 SWEEP_FORMAT = 2
 SWEEP_RELEASE = "release"  # the key of the release that has begun a sweep; one from before 0.23 has none
-TUNING_FORMAT = 3
+TUNING_FORMAT = 4
 
 type Release = tuple[int, ...]  # such as (0, 7)
 

@@ -1,12 +1,10 @@
-"""Reads what the sweeps of earlier releases have stored in another way: their jobs, and the target that they took."""
+"""Reads the jobs of a sweep that an earlier release has stored in another way."""
 
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from harness.records.canonical import digest
 from harness.records.migrations import formats
-from harness.target import Target
 
 type Overrides = tuple[str, ...]
 # Returns the jobs of some combinations. The second argument says whether they may drop settings that they lack.
@@ -38,8 +36,3 @@ def recover_jobs(
         combinations = list(dict.fromkeys(combinations))
     jobs = enumerate(fit(combinations, may_omit))
     return [{"overrides": overrides, "folder": folders.get(str(number), "")} for number, overrides in jobs]
-
-
-def identify_indexed_target(directory: str, problem_id: str, target: Target) -> str:
-    """Return the key under which release 0.17 has kept a sweep's target in the index of runs."""
-    return digest({"target": [directory, problem_id, target.metric, target.rises]})

@@ -1,4 +1,4 @@
-"""Brings the `arguments.json` of a tuning into today's form."""
+"""Brings the `arguments.json` and the journal of a tuning into today's form."""
 
 import re
 from collections.abc import Sequence
@@ -24,3 +24,15 @@ def migrate_tuning_(content: dict[str, Any], built_in: Sequence[str]) -> None:
         problems = {name: "digits_mlp" if name in _WITH_LAYERS else "logistic_regression" for name in built_in}
         has_preset = any(re.match(r"experiment=|\+\w+=", argument) for argument in content["arguments"])
         content["default_problems"] = {} if has_preset else problems
+
+
+def migrate_trial(entry: dict[str, Any]) -> dict[str, Any]:
+    """Return a line of a journal in today's form. Up to release 0.26, a trial had no kind, and kept no curve."""
+    if "kind" in entry:
+        return entry
+    result = entry["result"]
+    if result.get("halfway") is not None:
+        curve = [[0.0, result["initial"]], [entry["stop_epochs"] / 2, result["halfway"]]]
+        return entry | {"kind": "curve", "result": result | {"curve": curve}}
+    is_timing = isinstance(entry["case"], dict) and entry["case"].get("steps")
+    return entry | {"kind": "timing" if is_timing else "race"}

@@ -24,7 +24,7 @@ from harness.settings.arguments import is_override
 from harness.terminal.calls import TWIN, find_changes
 from harness.terminal.caveats import Caveat, store_caveats_
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
-from harness.terminal.speedup import RATE_SOURCE
+from harness.terminal.speedup import BATCH_SOURCE, RATE_SOURCE
 
 LOW_EFFICIENCY = 0.7  # a statistical efficiency below this needs an explanation
 
@@ -34,6 +34,8 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
     summary = outcome.summary
     if setup.algorithm.compared_with == "sgd" and "train/loss" in summary:
         summary[RATE_SOURCE] = setup.rate_source
+        if setup.found_rates is not None and setup.rate_source == "search":
+            summary[BATCH_SOURCE] = "search" if setup.found_rates.baseline_batch_size else "user"
     is_timed_as_itself = setup.timed_as is None  # `timed_as` would charge the step times of a larger model
     if info.kind == "simulated" and "perf/time_per_epoch_s" in summary and is_timed_as_itself:
         algorithm, hardware, problem, *_ = info.tags
@@ -49,7 +51,7 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
         summary[TWIN] = find_changes([*run_overrides, *setup.invocation.slurm_overrides], twin_overrides)
     summary.update(advise_on_loading(setup, summary))
     if setup.taken_from is not None and "target/advice" in summary:  # another budget would take another target
-        override = setup.taken_from.format_override(setup.settings.target)
+        override = " ".join(setup.taken_from.list_overrides())
         summary["target/advice"] += f"; to keep this target, add {override}"
     if outcome.failure is None and setup.invocation.has_directory:
         store_caveats_(summary, [Caveat("unlogged", _warn_about_early_calls(summary, setup.invocation.directory))])

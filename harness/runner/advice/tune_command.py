@@ -8,10 +8,10 @@ from algorithms.parts.optimizers.schedules import Constant
 from harness.records.metrics import Summary
 from harness.runner.advice.remedies import merge_overrides
 from harness.runner.baselines.setups import FOUND, make_baseline
-from harness.runner.baselines.trials import why_not_tunable
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.checks.streams import lacks_length
 from harness.runner.defaults.recipe import build_recipe_optimizer, get_recipe
+from harness.runner.rates.running import why_not_tunable
 from harness.runner.setup import Setup
 from harness.settings.folders import folders, shown
 from harness.terminal.calls import CHOSEN_BY_TUNING, TUNE, find_changes

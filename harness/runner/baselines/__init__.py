@@ -1,5 +1,5 @@
 """Step 3: finds or trains the runs that a run is compared with. `comparison.py` leads through this step.
 
 `setups.py` says what a baseline trains, `origin.py` has its key, and `search.py` finds or trains it. `retiming.py`
-gives a real one its time in this command. `tuned.py` tunes it, for a target that `taken_target.py` finds if need be.
+gives a real one its time in this command. `tuned.py` tunes it.
 """

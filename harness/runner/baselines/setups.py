@@ -36,8 +36,10 @@ def make_baseline(setup: Setup) -> Setup:
         batch_size = baseline.algorithm.count_batch_samples(setup.problem)
         epochs = min(epochs, count_recipe_epochs(setup.budget_recipe, batch_size, setup.undivided_minibatch_size))
     if rates := setup.found_rates:
-        baseline = replace(baseline, algorithm=replace(baseline.algorithm, learning_rate=rates.baseline_rate))
-        if rates.baseline_epochs and not setup.settings.budget.may_end_early:
+        batch_size = rates.baseline_batch_size or baseline.algorithm.batch_size
+        algorithm = replace(baseline.algorithm, learning_rate=rates.baseline_rate, batch_size=batch_size)
+        baseline = replace(baseline, algorithm=algorithm)
+        if rates.baseline_epochs and (why_length_matters(setup) or not setup.settings.budget.may_end_early):
             epochs = rates.baseline_epochs
     budget = replace(baseline.settings.budget, epochs=epochs)
     return replace(baseline, settings=replace(baseline.settings, budget=budget))

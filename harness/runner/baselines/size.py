@@ -116,18 +116,18 @@ def keep_first_steps(alone: Setup) -> Setup | None:
     if isinstance(schedule, TorchSchedule) and schedule.follows_budget:
         return None  # a scheduler may fail if a fraction of a few steps rounds to 0
     steps = TIMED_CHUNKS if alone.algorithm.releases_gil(alone.problem) else TIMED_STEPS
-    period_samples = _count_period_samples(alone)
+    period_samples = count_period_samples(alone)
     samples = 2 * period_samples * math.ceil(steps * alone.stride / 2 / period_samples)
     budget = Budget(min(alone.epochs, samples / alone.problem.num_samples), 2)
     return replace(alone, settings=replace(alone.settings, budget=budget, target=Target(None)), stop_epochs=math.inf)
 
 
-def _count_period_samples(alone: Setup) -> float:
-    """Return the samples after which the work of a run with one worker repeats."""
-    preflight = alone.preflight
+def count_period_samples(setup: Setup) -> float:
+    """Return the samples after which the work of a run repeats."""
+    preflight = setup.preflight
     if preflight.rounds is not None:
         return preflight.rounds.mean_samples
-    return (preflight.period or 1) * alone.step_samples
+    return (preflight.period or 1) * setup.step_samples
 
 
 def thin_history(baseline: Setup) -> Setup:

@@ -9,9 +9,7 @@ from pathlib import Path
 
 from harness.budget import Budget
 from harness.environment.claims import claim
-from harness.environment.hidden import scrubbed
 from harness.errors import UserError, require
-from harness.problems.single_samples import count_least_samples, try_collate_fn
 from harness.records.baselines import Reference
 from harness.records.index import RunIndex, key
 from harness.records.record import Record
@@ -20,50 +18,31 @@ from harness.runner.baselines.origin import Origin
 from harness.runner.baselines.setups import keep_one_worker, make_matching_baseline
 from harness.runner.baselines.size import why_no_room
 from harness.runner.baselines.training import measure_baseline
-from harness.runner.baselines.trials import (
+from harness.runner.checks.budget import why_length_matters
+from harness.runner.rates.questions import count_budget_epochs, make_start, pose_baseline_question, runs_kernel
+from harness.runner.rates.running import (
     MOST_EPOCHS,
-    compute_step_epochs,
+    apply_settings,
     stop_at_target,
-    try_setup,
     why_missed,
     why_not_tunable,
 )
-from harness.runner.checks.budget import why_length_matters
+from harness.runner.rates.search import open_trials
 from harness.runner.scaling import Scaling
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
-from harness.tuning.settings import Question, tuned
-from harness.tuning.trials import BATCH, RATE, Result, Search, Settings, Trial, driven
+from harness.tuning.ladder import Ladder
+from harness.tuning.settings import Tuned, tune_settings
+from harness.tuning.trials import BATCH, RATE, Settings
 
 RESERVE = 5.0  # a tuned run with a fresh seed gets this multiple of its trials' epochs
+TUNING_ROWS = 4  # refining the rate costs about as many samples as the races of this many rows
 ROOM = 20.0  # the trials that tune a run's baseline get at most this multiple of the run's epochs
 
 
 def make_baseline_with(setup: Setup, settings: Settings) -> Setup:
-    """Return the sequential baseline of a run, with another learning rate and batch size.
-
-    Raises:
-        UserError: if the batch is larger than the training set.
-    """
-    baseline = make_matching_baseline(setup)
-    values = dict(settings)
-    size = int(values.get(BATCH, baseline.algorithm.batch_size))
-    require(size <= setup.problem.num_samples, BATCH, "must be at most the size of the training set", size)
-    # A batch size of 1 selects the problem's native kernel. A baseline that does not run it must not be tuned into it.
-    smallest_without_kernel = 1 if setup.problem.kernel is None else 2
-    if size == 1:
-        try_collate_fn(setup.problem)
-    smallest = 1 if _runs_kernel(baseline) else max(count_least_samples(setup.problem), smallest_without_kernel)
-    require(size >= min(smallest, baseline.algorithm.batch_size), BATCH, f"must be at least {smallest}", size)
-    return replace(baseline, algorithm=replace(baseline.algorithm, learning_rate=values[RATE], batch_size=size))
-
-
-def pose_baseline_question(setup: Setup, case: object, cheap_case: object) -> Question:
-    """Return the `Question` that says which settings of a baseline to tune. A native kernel keeps a batch size of 1."""
-    baseline = make_matching_baseline(setup)
-    size = min(baseline.step_samples, setup.problem.num_samples)
-    also_tuned = () if _runs_kernel(baseline) else ((BATCH, size),)  # pairs of a setting and the value to start from
-    return Question(case, cheap_case, baseline.algorithm.learning_rate, also_tuned, compute_step_epochs(baseline))
+    """Return the sequential baseline of a run, with another learning rate and batch size; see `apply_settings`."""
+    return apply_settings(make_matching_baseline(setup), settings)
 
 
 def find_tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Setup:
@@ -75,16 +54,15 @@ def find_tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Se
     if reason := why_not_tunable(setup):
         raise UserError(f"baseline=tuned cannot be set, since {reason}")
     target = setup.settings.target
-    require(target.level is not None, target.setting, "must be set, or taken by `take_target`", target.level)
+    require(target.level is not None, target.setting, "must be set, or taken by `settle_search_`", target.level)
     origin = make_origin(setup)
-    setup = _enlarge_budget(setup)
     record = index.find(origin.key)
     if record is not None and not origin.dependencies.changed(record):
         config = record.manifest()["config"]
         settings = ((BATCH, config["algorithm"]["batch_size"]), (RATE, config["algorithm"]["learning_rate"]))
-        return make_final_baseline(setup, settings, setup.settings.seed, config["stop_epochs"])
-    search = tuned(pose_baseline_question(setup, case="", cheap_case=""))  # the trials need no key for their one case
-    tuning = run_baseline_search(search, setup, progress, "tuning the baseline first")
+        return make_final_baseline(_enlarge_budget(setup), settings, setup.settings.seed, config["stop_epochs"])
+    tuning = _tune_baseline(setup, progress)
+    setup = _enlarge_budget(setup)
     if tuning.time_s == math.inf:
         raise UserError(f"baseline=tuned has no result: {why_missed(tuning, setup)}")
     baseline = make_final_baseline(setup, tuning.settings, setup.settings.seed, RESERVE * tuning.best.epochs)
@@ -127,35 +105,24 @@ def _enlarge_budget(setup: Setup) -> Setup:
     return replace(setup, settings=replace(setup.settings, budget=Budget(epochs, setup.settings.budget.observations)))
 
 
-def run_baseline_search[Found](search: Search[Found], setup: Setup, progress: Progress, label: str) -> Found:
-    """Run the trials of a search on a run's sequential baseline, one after the other, and return what it has found."""
-    with progress.phase(label, None, of="trials", rate="") as update:
-        done = 0
-
-        def run(trial: Trial) -> Result:
-            nonlocal done
-            done = done + 1
-            update(done)
-            try:
-                baseline = make_baseline_with(setup, trial.settings)
-            except UserError as error:
-                return Result(error=scrubbed(str(error)), is_refused=True)
-            return try_setup(baseline, trial.seed, trial.stop_epochs)
-
-        return driven(search, lambda trials: list(map(run, trials)))  # the search yields trials and gets their results
+def _tune_baseline(setup: Setup, progress: Progress) -> Tuned:
+    """Climb the ladder of a run's baseline as a tuning does. It shares the trials of the run's own search."""
+    trials = open_trials(setup, progress, num_rows=TUNING_ROWS)
+    baseline = make_matching_baseline(setup)
+    question = pose_baseline_question(baseline, trials.add_timed_case(baseline), trials.add_case(baseline))
+    question = replace(question, epochs=count_budget_epochs(setup))
+    ladder = Ladder(make_start(question, setup.settings.target), _enlarge_budget(setup).epochs)
+    with trials.show_progress():
+        return trials.run(tune_settings(ladder, question, question), setup.settings.target)
 
 
 def make_origin(setup: Setup) -> Origin:
     """Return the `Origin` of a tuned baseline. Its key has the budget only if the schedule depends on that."""
     baseline = make_matching_baseline(setup)
-    batch_size = 1 if _runs_kernel(baseline) else 2  # fixed values keep the tuned rate and batch out of the key
+    batch_size = 1 if runs_kernel(baseline) else 2  # fixed values keep the tuned rate and batch out of the key
     baseline = replace(baseline, algorithm=replace(baseline.algorithm, learning_rate=1.0, batch_size=batch_size))
     budget = Budget(keep_one_worker(setup).epochs if why_length_matters(baseline) else 1.0, observations=1)
     baseline = replace(baseline, scaling=Scaling())  # the best settings do not depend on a twin's measured speed
     origin = Origin(replace(baseline, settings=replace(baseline.settings, seed=0, budget=budget)))
     origin.key = key({"tuned": origin.key})
     return origin
-
-
-def _runs_kernel(setup: Setup) -> bool:
-    return setup.algorithm.releases_gil(setup.problem)

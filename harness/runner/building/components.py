@@ -71,7 +71,7 @@ def rebuild_components(config: DictConfig, earlier: Setup, problem: Problem | No
         setup, suited=earlier.suited, inherited=earlier.inherited, has_default_workers=earlier.has_default_workers
     )
     setup = replace(setup, rate_source=earlier.rate_source, needs_rate_trials=earlier.needs_rate_trials)
-    setup = replace(setup, rated_batch_size=earlier.rated_batch_size)
+    setup = replace(setup, rated_batch_size=earlier.rated_batch_size, open_settings=earlier.open_settings)
     return replace(setup, baseline_settings=earlier.baseline_settings, budget_recipe=earlier.budget_recipe)
 
 

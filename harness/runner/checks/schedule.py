@@ -49,7 +49,7 @@ def try_steps(setup: Setup, schedule: TorchSchedule, scheduler: Scheduler, steps
         raise UserError(f"{sets}, and algorithm={setup.choices['algorithm']} has no optimizer: {fix}")
     if scheduled_options and type(optimizer) is PlainSGD:
         with_state = Momentum(optimizer.weight_decay, momentum=0.0, nesterov=False, groups=optimizer.groups)
-        setup = replace(setup, algorithm=_replace_part(algorithm, optimizer, with_state))
+        setup = replace(setup, algorithm=replace_part(algorithm, optimizer, with_state))
     # A native kernel runs one chunk of samples per call, at one learning rate. So a short interval shortens the chunks.
     chunk = min(scheduler.interval, schedule.chunk_size(CHUNK, problem.num_samples))
     cause = f"algorithm.schedule.interval={schedule.interval} calls the native kernel every {chunk} samples"
@@ -83,9 +83,9 @@ def schedule_by_samples(setup: Setup) -> Algorithm:
     schedule = setup.algorithm.known_settings.schedule
     if not isinstance(schedule, TorchSchedule) or schedule.interval != "step":
         return setup.algorithm
-    return _replace_part(setup.algorithm, schedule, replace(schedule, interval=setup.update_samples))
+    return replace_part(setup.algorithm, schedule, replace(schedule, interval=setup.update_samples))
 
 
-def _replace_part(algorithm: Algorithm, old: object, new: Any) -> Algorithm:
+def replace_part(algorithm: Algorithm, old: object, new: Any) -> Algorithm:
     """Return a copy of the algorithm in which the field that holds the object `old` holds `new`."""
     return replace(algorithm, **{name: new for name, part in vars(algorithm).items() if part is old})

@@ -61,6 +61,7 @@ RULES: tuple[Rule, ...] = (
     epochs.choose_epochs_,
     first_run.end_at_target_,
     sibling.take_siblings_training_,
+    rate_source.name_open_settings,
     baseline.choose_baseline_settings,
 )
 # If the user's choices are not known, every setting counts as chosen. Clients get their workers all the same.

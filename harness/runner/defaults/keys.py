@@ -13,6 +13,8 @@ RATE = "algorithm.learning_rate"
 BATCH = "algorithm.batch_size"
 OPTIMIZER = "algorithm.optimizer"
 EPOCHS = "budget.epochs"
+UNTIL_TARGET = "budget.until_target"
+METRIC = "target.metric"
 SGD_RATE = "problem.minibatch_learning_rate"
 # By these interpolations an algorithm's file asks for the problem's values.
 SAMPLE_RATE = "${problem.learning_rate}"

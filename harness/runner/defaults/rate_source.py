@@ -3,12 +3,24 @@
 from dataclasses import replace
 
 from algorithms.parts.optimizers.built_in import PlainSGD
+from algorithms.parts.optimizers.torch_schedulers import TorchSchedule
 from harness.problems.hints import get_hints
-from harness.runner.defaults.keys import BATCH_RATE, RATE, SAMPLE_RATE, SGD_RATE, is_referred_to
+from harness.runner.defaults.keys import (
+    BATCH,
+    BATCH_RATE,
+    EPOCHS,
+    METRIC,
+    RATE,
+    SAMPLE_RATE,
+    SGD_RATE,
+    UNTIL_TARGET,
+    is_referred_to,
+)
 from harness.runner.defaults.rate import count_stale_updates, has_users_hint, keeps_files_rate, keeps_sample_rate
 from harness.runner.defaults.recipe import build_recipe_optimizer, find_any_recipe, has_native_kernel, is_same_kind
 from harness.runner.setup import Setup
 from harness.settings.defaults import Defaults, written
+from harness.settings.resolvers import MINIBATCH
 
 
 def name_rate_source_(defaults: Defaults, setup: Setup) -> Setup:
@@ -32,6 +44,30 @@ def mark_searched_rate_(defaults: Defaults, setup: Setup) -> Setup:
     if setup.rate_source == "search":
         defaults.notes[RATE] = ""
     return setup
+
+
+def name_open_settings(defaults: Defaults, setup: Setup) -> Setup:
+    """Return the setup with the settings that nobody has given, and that a search may therefore choose."""
+    keys = []
+    if defaults.has(METRIC) and defaults.has("target.mode") and setup.settings.target.level is None:
+        keys.append(METRIC)
+    if setup.rate_source == "search":
+        budget = setup.settings.budget
+        if EPOCHS in defaults.notes and defaults.has(UNTIL_TARGET) and not budget.may_end_early:
+            keys.append(UNTIL_TARGET)
+        if _has_open_batch(defaults, setup):
+            keys.append(BATCH)
+    return replace(setup, open_settings=keys)
+
+
+def _has_open_batch(defaults: Defaults, setup: Setup) -> bool:
+    """Return whether the batch is a default, and no budget, schedule or other setting counts in batches."""
+    is_default = defaults.is_unwritten(BATCH) or BATCH in defaults.notes
+    if not (is_default and defaults.has(MINIBATCH)) or is_referred_to(defaults, BATCH) or setup.timed_as is not None:
+        return False
+    schedule = setup.algorithm.known_settings.schedule
+    counts_steps = isinstance(schedule, TorchSchedule) and schedule.interval == "step" and not schedule.follows_budget
+    return not (counts_steps or setup.settings.budget.steps) and setup.algorithm.batch_size > 1
 
 
 def _has_exact_rate(defaults: Defaults) -> bool:

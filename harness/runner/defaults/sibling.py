@@ -17,7 +17,7 @@ from harness.records.canonical import find_class_name
 from harness.records.changed_files import FileChanges
 from harness.records.class_defaults import TAGGED
 from harness.records.record import Record
-from harness.runner.defaults.keys import EPOCHS, RATE, rebuild_group
+from harness.runner.defaults.keys import BATCH, EPOCHS, METRIC, RATE, UNTIL_TARGET, rebuild_group
 from harness.runner.found_rates import SEARCHED
 from harness.runner.setup import Setup
 from harness.runner.stored_values import restore_values_
@@ -77,7 +77,9 @@ def list_outdated(config: DictConfig, setup: Setup, folder: Path, ignored: Seque
 
 def _list_searched(manifest: dict[str, Any]) -> list[str]:
     """Return the settings that a run has got from trials. They hold only for its row, whose sweep keeps them."""
-    return [RATE, EPOCHS] if SEARCHED in manifest else []
+    if SEARCHED in manifest:
+        return [RATE, EPOCHS, BATCH, UNTIL_TARGET, METRIC]
+    return [METRIC] if METRIC in manifest.get("suited", ()) else []  # `baseline=tuned` has taken a test loss
 
 
 def format_sibling(folder: Path, differing: Iterable[str]) -> str:

@@ -120,6 +120,7 @@ class Live(Monitor):
             self.evaluator.look_ahead,
             may_give_up=setup.settings.budget.until_target,
             evaluated=self._points,
+            trial=setup.trial,
         )
         self._probing: ThreadPoolExecutor | None = None  # the thread of `_run_in_another_thread`
         # Workers that wait for each evaluation see by themselves when the patience has run out.

@@ -15,6 +15,8 @@ from harness.runner.evaluation.evaluated_points import EvaluatedPoints, Metrics
 from harness.runner.evaluation.snapshots import Point, stamp_point
 from harness.runner.evaluation.stalling import describe_stall
 from harness.target import Target
+from harness.tuning.curves import is_over, read_curve
+from harness.tuning.trials import Trial
 
 
 class Probes:
@@ -31,6 +33,7 @@ class Probes:
         look_ahead: is told which probes may be evaluated next, in their order.
         may_give_up: whether probes end if the run has stalled. A run until the target then ends too.
         evaluated: the results that the history shares with the probes.
+        trial: the trial of a search that the run is, whose probes also end when it is over.
 
     Attributes:
         rows: the evaluated probes, with the same keys as the rows of a history.
@@ -49,7 +52,9 @@ class Probes:
         look_ahead: Callable[[Sequence[Point]], None] = lambda coming: None,
         may_give_up: bool = False,
         evaluated: EvaluatedPoints | None = None,
+        trial: Trial | None = None,
     ) -> None:
+        self._trial = trial
         self._may_give_up = may_give_up
         self._points = evaluated or EvaluatedPoints()
         self._look_ahead = look_ahead
@@ -128,7 +133,11 @@ class Probes:
         return max((point for point in self._grid if point <= samples), default=0)
 
     def _have_decided(self) -> bool:
-        """Return whether the probes so far have decided the crossing, or show that the run has stalled."""
+        """Return whether the probes so far have decided the crossing, or show that the run has no hope."""
+        if self._trial is not None:
+            curve = read_curve([self._initial(), *self.rows], self._target.metric)
+            if curve and is_over(self._trial, self._target, curve, self.rows[-1]["progress/update"]):
+                return True
         return self._target.is_confirmed(self._initial(), self.rows) or bool(self.describe_stall())
 
 

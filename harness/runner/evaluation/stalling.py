@@ -29,7 +29,7 @@ _Row = Mapping[str, Any]
 def describe_stall(target: Target, initial: _Row, probes: Sequence[_Row]) -> str:
     """Return why a run is given up, judging by its initial metrics and its `probes`; "" if it may reach its target."""
     stall = _select_possible_stall([row for row in probes if LOSS in row])
-    if not stall or LOSS not in initial:
+    if not stall or LOSS not in initial or target.level is None:
         return ""
     initial_loss = initial[LOSS]
     whole_way = target.gap(initial) if target.metric == LOSS else abs(initial_loss)  # how far the loss has to fall

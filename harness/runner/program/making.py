@@ -54,7 +54,7 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
         at_target = budget.until_target or (budget.patience is not None and not program.steering_metrics)
         ending = Ending(budget.seconds or math.inf, at_target, epochs=setup.stop_epochs, patience=settings.patience)
         program = replace(program, ending=ending)
-    if not probes or target.level is None or target.resolution is None:
+    if not probes or (target.level is None and setup.trial is None) or target.resolution is None:
         return program
     return plan_probes(setup, program, target.resolution)
 
@@ -68,6 +68,8 @@ def _must_pool_statistics(setup: Setup) -> bool:
 def _choose_milestones(setup: Setup, samples: int) -> list[int]:
     """Return the sample counts of the evaluations. If a schedule follows a metric, its interval sets them."""
     schedule = get_metric_schedule(setup)
+    if schedule is None and setup.trial is not None:  # a trial needs no history
+        return [samples]
     if schedule is None:
         return setup.settings.budget.milestones(samples, setup.stride)
     interval = schedule.interval_samples(setup.update_samples, setup.problem.num_samples)

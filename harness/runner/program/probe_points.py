@@ -15,6 +15,7 @@ from harness.budget import USUAL_OBSERVATIONS, space_geometrically
 from harness.core.program.program import Program
 from harness.core.worker.samples.chunks import FIRST_CHUNKS, Chunking, ChunkSize
 from harness.runner.setup import Setup, find_usual_chunk
+from harness.tuning.trials import Trial
 
 # The chunks of all workers together have at most this fraction of the samples so far. Smaller chunks would slow real
 # workers down: each call of a kernel costs as much time as some 300 updates.
@@ -30,6 +31,8 @@ def plan_probes(setup: Setup, program: Program, resolution: float) -> Program:
         program = _add_baseline_probes(program, setup.step_samples, resolution)
     else:
         program = add_probes(program, setup.step_samples, resolution)
+    if setup.trial is not None:
+        return _keep_probes_of_trial(program, setup.trial, setup.step_samples)
     budget = setup.settings.budget
     is_chosen = budget.has_even_rows and budget.observations != USUAL_OBSERVATIONS  # the user has chosen the points
     if is_chosen or budget.patience is not None or program.steering_metrics:
@@ -65,6 +68,15 @@ def _add_baseline_probes(program: Program, step_samples: int, resolution: float)
     if step_samples > 1:
         steps.add(1)
     return replace(program, probes=[step * step_samples for step in sorted(steps)])
+
+
+def _keep_probes_of_trial(program: Program, trial: Trial, step_samples: int) -> Program:
+    """Return a program without the probes that a trial does not need, and with one at its hurdle."""
+    num_samples = program.problem.num_samples
+    probes = {samples for samples in program.probes if samples >= trial.first_epochs * num_samples}
+    if trial.hurdle is not None and not program.algorithm.releases_gil(program.problem):
+        probes.add(step_samples * max(1, math.ceil(trial.hurdle[0] * num_samples / step_samples)))
+    return replace(program, probes=sorted(samples for samples in probes if samples <= program.budget_samples))
 
 
 def _move_rows_to_probes(program: Program) -> Program:

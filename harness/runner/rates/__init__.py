@@ -1,7 +1,13 @@
-"""Searches the learning rates that nobody gave, before a run and its baseline train. Read `settling.py` first.
+"""Searches the rates, the batches and the target that nobody gave, before a run and its baseline train.
 
-settling   decides whether a run searches, and gives it the result
-search     finds the target, the baseline's rate and the run's; `harness/tuning/` plans their trials
-trials     runs these trials, mostly in a simulation
-kept       keeps each result, so that later runs search nothing
+`harness/tuning/ladder.py` has the method. Read `settling.py` first.
+
+settling       decides whether a run searches, and gives it the result
+search         climbs the ladder for one run
+taken_target   takes a target, which the jobs of a sweep share
+questions      describes a run and its baseline to the ladder
+trials         chooses the machine for a run's trials, and keeps their results in a journal
+running        runs one trial, for a run and for a tuning
+kept           says when a kept result no longer holds
+price          estimates the samples and the minutes of a search
 """

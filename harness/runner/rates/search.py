@@ -1,221 +1,217 @@
-"""Finds the learning rates of a run and its baseline by trials.
+"""Finds the learning rates and the batches of a run and its baseline, on the ladder of `harness/tuning/ladder.py`.
 
-    1. Without a target, one is taken from sequential training, as in a tuning.
-    2. The baseline's rates race to the target.
-    3. The run's rates race from the baseline's winner, and a default budget grows until the winner arrives within it.
+A batch that the user has given stays, and the baseline then has it too. A default budget grows until the target lies
+well within it.
 
-Each winner is rehearsed with another seed, and its rate is halved if it then fails.
-A large or slow model gets no target and no race. A few short trials choose each of its rates by their loss, and the
+A large or slow model gets no target and no ladder. A few short trials choose each of its rates by their loss, and the
 run takes half of the best one, since a rate that leads early may blow up later.
 """
 
 import math
-from contextlib import suppress
-from dataclasses import dataclass, replace
-from functools import partial
+from collections.abc import Sequence
+from dataclasses import replace
 
 from harness.budget import USUAL_OBSERVATIONS, Budget
+from harness.errors import UserError
 from harness.runner.baselines import size
 from harness.runner.baselines.setups import make_baseline
-from harness.runner.baselines.taken_target import count_budget_epochs
-from harness.runner.baselines.trials import MOST_EPOCHS, compute_step_epochs
-from harness.runner.baselines.tuned import ROOM
-from harness.runner.checks.budget import why_length_matters
-from harness.runner.defaults.batch import count_global_batch
-from harness.runner.defaults.keys import EPOCHS
+from harness.runner.check import check_setup
+from harness.runner.checks.budget import why_length_matters, why_no_early_end
+from harness.runner.defaults.keys import UNTIL_TARGET
 from harness.runner.defaults.rate import count_stale_updates
 from harness.runner.found_rates import FoundRates
-from harness.runner.rates.kept import search_once
-from harness.runner.rates.trials import NoTrials, SearchFailed, Trials
+from harness.runner.rates import price
+from harness.runner.rates.questions import (
+    compute_step_epochs,
+    count_budget_epochs,
+    list_target_metrics,
+    make_start,
+    pose_baseline_question,
+    pose_row_question,
+)
+from harness.runner.rates.running import MOST_EPOCHS, apply_settings
+from harness.runner.rates.trials import Trials
 from harness.runner.setup import Setup
-from harness.target import Target
 from harness.terminal.progress import Progress
-from harness.tuning.learning_rate import COARSE, RateSearch, point_of
-from harness.tuning.level import ROUGH_STEPS, Learning, climb_rates, find_best_learning, find_rough_learning
-from harness.tuning.rehearsal import rehearse
+from harness.tuning.ladder import Ladder, Question, Rung, choose_row_batch
+from harness.tuning.level import (
+    Learning,
+    NothingLearns,
+    Start,
+    TrialsCrash,
+    find_easiest_learning,
+    find_learning,
+    find_rough_rate,
+)
 from harness.tuning.stale_rate import lower_unstable_rate
-from harness.tuning.trials import Search
+from harness.tuning.trials import BATCH, EPOCHS
 
-BUDGET_FACTOR = 2.0  # a default budget is at least this multiple of the winner's epochs, since the run has another seed
-BASELINE_ROOM = 4.0  # the baseline's trials take at most this multiple of a default budget
-LONGER_SCHEDULES = 3  # the most times that a default budget is doubled, if the schedule follows it
-BRIEF_TRIALS = 4  # the most trials for each rate of a large or slow model
-BRIEF_FRAC = 0.25  # each of them takes at most this fraction of the budget
+FEWEST_STEPS = 16  # a typed budget with fewer steps is too short for a target
+BUDGET_FACTOR = 2.5  # a default budget is at least this multiple of the winner's epochs, since the run has another seed
+BRIEF_TRIALS = 4  # the trials for each rate of a large or slow model, unless none of them learns
+BRIEF_STEPS = 64  # each of them has at most this many steps
+BRIEF_FRAC = 0.25  # and takes at most this fraction of the budget
 BRIEF_MARGIN = 2.0  # the best rate of these trials is divided by this
 STALE_STEPS = 16  # a short trial has at least this many steps of each asynchronous worker
 
 
-@dataclass(frozen=True)
-class RaceWinner:
-    """The best learning rate of one setup.
-
-    Args:
-        budget_epochs: a budget in which that rate reaches the target; 0 if none is known.
-        target_epochs: the epochs that its trial took to the target; 0 if it has not reached one.
-    """
-
-    rate: float
-    budget_epochs: float = 0.0
-    target_epochs: float = 0.0
-    is_brief: bool = False
+def has_default_budget(setup: Setup) -> bool:
+    """Return whether nobody has limited the samples of a run that searches its rate."""
+    return EPOCHS in setup.suited or not setup.settings.budget.limits_samples
 
 
-@dataclass(frozen=True)
-class _Taken:
-    """The fields of a `Learning`; None if no target can be taken."""
-
-    learning: dict[str, float] | None
-
-
-class RunSearch:
-    """The searches of one checked run. Each raises `SearchFailed` if its trials crash, or learn nothing."""
-
-    def __init__(self, setup: Setup, progress: Progress) -> None:
-        self._setup = setup
-        self._progress = progress
-        baseline = make_baseline(setup)
-        self._baseline_epochs = min(baseline.epochs, count_budget_epochs(setup))
-        self._baseline = _set_epochs(baseline, self._baseline_epochs)
-        self._baseline_trials = Trials(self._baseline, self._baseline_epochs, progress)
-        self._has_default_budget = EPOCHS in setup.suited or not setup.settings.budget.limits_samples
-
-    def find_learning(self) -> Learning | None:
-        """Return the sequential run that gives the target; None for a large or slow model."""
-
-        def search() -> _Taken:
-            begin = partial(find_best_learning, "", *self._list_learning_arguments(self._setup.settings.target))
-            with suppress(NoTrials):
-                return _Taken(vars(self._baseline_trials.run(begin, "taking a target from sequential training")))
-            return _Taken(None)
-
-        fields = search_once(self._name("target"), self._baseline, _Taken, search).learning
-        return None if fields is None else Learning(**fields)
-
-    def find_rates(self, target: Target) -> FoundRates:
-        """Return the rates with which the baseline and the run reach a target in the fewest samples."""
-        baseline = _set_target(self._baseline, target)
-        if self._is_baseline_rate_unused():
-            of_baseline = RaceWinner(baseline.algorithm.learning_rate, is_brief=True)
-        else:
-            search = partial(self._search_baseline, target)
-            of_baseline = search_once(self._name("baseline"), baseline, RaceWinner, search)
-        run = _set_target(_set_epochs(self._setup, count_budget_epochs(self._setup)), target)
-        of_run = of_baseline
-        if run.algorithm != baseline.algorithm or of_baseline.is_brief:
-            of_run = search_once(self._name("run"), run, RaceWinner, partial(self._search_run, run, of_baseline))
-        rates = FoundRates(of_run.rate, of_baseline.rate, is_brief=of_run.is_brief)
-        if EPOCHS not in self._setup.suited:
-            return rates
-        baseline_epochs = max(self._baseline_epochs, of_baseline.budget_epochs)
-        return replace(rates, epochs=max(run.epochs, of_run.budget_epochs), baseline_epochs=baseline_epochs)
-
-    def lower_rate(self) -> FoundRates:
-        """Return the user's rate for the baseline. The run's is lower if stale updates make that rate unstable."""
-        rate = self._setup.algorithm.learning_rate
-        run = _set_target(_set_epochs(self._setup, count_budget_epochs(self._setup)), Target(None))
-
-        def search() -> RaceWinner:
-            epochs = min(run.epochs, 2 * _count_short_steps(run) * compute_step_epochs(run))
-            lowering = lower_unstable_rate("", rate, epochs, count_stale_updates(run))
-            with suppress(NoTrials):
-                return RaceWinner(Trials(run, epochs, self._progress).run_briefly(lowering, "trying stale updates"))
-            return RaceWinner(rate)
-
-        return FoundRates(search_once("stale", run, RaceWinner, search).rate, baseline_rate=rate)
-
-    def _name(self, search: str) -> str:
-        """Return the name of a search with all that decides its result, and that its `Origin` lacks."""
-        budget = " with a default budget" if self._has_default_budget and search != "target" else ""
-        return f"{search}{budget}{' of a large model' if self._setup.problem.is_large else ''}"
-
-    def _is_baseline_rate_unused(self) -> bool:
-        """Return whether the model is large, and its baseline is absent or gives only a throughput."""
-        setup = self._setup
-        is_short_or_absent = size.may_be_shortened(setup) or setup.settings.baseline == "none"
-        return setup.problem.is_large and (is_short_or_absent or bool(size.why_no_room(self._baseline)))
-
-    def _list_learning_arguments(self, target: Target) -> tuple[Target, float, float, float]:
-        baseline = self._baseline
-        return target, baseline.algorithm.learning_rate, self._baseline_epochs, compute_step_epochs(baseline)
-
-    def _search_baseline(self, target: Target) -> RaceWinner:
-        """Race from the best coarse rate, so that the winner is the same for a taken target and a typed one."""
-        trials = self._baseline_trials
-        label = "searching the baseline's learning rate"
-        rate = self._baseline.algorithm.learning_rate
-        if target.level is not None:
-            with suppress(NoTrials):
-                rough = trials.run(partial(find_rough_learning, "", *self._list_learning_arguments(target)), label)
-                room = BASELINE_ROOM if self._has_default_budget else 1.0
-                return _race(trials, label, target, rough.rate, self._baseline_epochs, room * self._baseline_epochs)
-        return _try_briefly(trials, label, target, rate)
-
-    def _search_run(self, run: Setup, of_baseline: RaceWinner) -> RaceWinner:
-        """Race from the baseline's rate, which stale updates divide among them."""
-        target = run.settings.target
-        label = "searching the learning rate"
-        rate = of_baseline.rate / 2 ** round(math.log2(count_stale_updates(run)))
-        trials = Trials(run, self._baseline_epochs, self._progress)
-        if not of_baseline.is_brief:
-            may_grow = self._has_default_budget and of_baseline.target_epochs > 0
-            most_epochs = max(run.epochs, min(MOST_EPOCHS, ROOM * run.epochs)) if may_grow else run.epochs
-            batches = max(1.0, count_global_batch(run) / self._baseline.step_samples)
-            first_epochs = 2 * batches * of_baseline.target_epochs or run.epochs  # twice the baseline's steps
-            with suppress(NoTrials):
-                winner = _race(trials, label, target, rate, first_epochs, most_epochs)
-                for _ in range(LONGER_SCHEDULES if may_grow and why_length_matters(run) else 0):
-                    if not winner.target_epochs:
-                        trials = Trials(_set_epochs(run, 2 * trials.setup.epochs), run.epochs, self._progress)
-                        winner = _race(trials, label, target, winner.rate, math.inf, math.inf)
-                return winner
-        return _try_briefly(trials, label, target, BRIEF_MARGIN * rate if of_baseline.is_brief else rate)
+def is_too_short(setup: Setup) -> bool:
+    """Return whether a run's typed budget has too few steps for a target, even on one worker."""
+    if has_default_budget(setup):
+        return False
+    steps = setup.allowed_samples / min(
+        setup.algorithm.count_batch_samples(setup.problem), setup.problem.minibatch_size
+    )
+    return min(steps, setup.settings.budget.steps or steps) < FEWEST_STEPS
 
 
-def _race(
-    trials: Trials, label: str, target: Target, rate: float, first_epochs: float, most_epochs: float
-) -> RaceWinner:
-    """Return the winner of a race from `rate`. A schedule that follows the budget gives all trials that length."""
-    setup = trials.setup
-    follows_budget = bool(why_length_matters(setup))
-    longest = setup.epochs if follows_budget else most_epochs
-    first = longest if follows_budget else first_epochs
-
-    def search() -> Search[RaceWinner]:
-        best = yield from RateSearch("", (), longest).race(rate, first)
-        if not best.first.reached:
-            return RaceWinner(best.rate if best.first.left < 1 else rate)
-        safe = yield from rehearse(best, longest, follows_budget)
-        budget_epochs = setup.epochs if follows_budget else float(math.ceil(BUDGET_FACTOR * safe.epochs))
-        return RaceWinner(safe.rate, budget_epochs, safe.epochs)
-
-    return trials.run(search, label, target.level)
+def open_trials(setup: Setup, progress: Progress, num_rows: int) -> Trials:
+    """Return the trials of a checked run, with the price of a search for some rows like it."""
+    epochs = count_budget_epochs(setup)
+    num_samples = setup.problem.num_samples
+    trial_epochs = epochs * (price.LADDER_BUDGETS + price.ROW_BUDGETS * num_rows)
+    if setup.needs_rate_trials and setup.rate_source == "search" and price.is_slow(setup, epochs):
+        trial_epochs = BRIEF_TRIALS * num_rows * 2 * _count_brief_epochs(_set_epochs(setup, epochs))
+    elif setup.rate_source != "search" and setup.settings.baseline != "tuned":
+        trial_epochs = BRIEF_TRIALS * num_rows * _count_short_epochs(_set_epochs(setup, epochs))
+    run_epochs = epochs / 2 if UNTIL_TARGET in setup.open_settings else epochs
+    return Trials(setup, progress, trial_epochs * num_samples, (num_rows + 1) * run_epochs * num_samples)
 
 
-def _try_briefly(trials: Trials, label: str, target: Target, rate: float) -> RaceWinner:
-    """Return a safe rate from a few short trials that begin at `rate`.
+def take_learning(trials: Trials, setup: Setup, baselines: Sequence[Setup]) -> Learning:
+    """Return the source of the easiest target that some baselines give a run, or raise `NothingLearns`."""
+    target = setup.settings.target
+    starts = [make_start(_pose_ladder(trials, baseline), target) for baseline in baselines]
+    return trials.run(find_easiest_learning(starts, list_target_metrics(setup)), target)
 
-    Raises:
-        SearchFailed: if no machine can run them.
-    """
-    setup = trials.setup
-    step_epochs = compute_step_epochs(setup)
-    epochs = min(_count_short_steps(setup) * step_epochs, max(BRIEF_FRAC * setup.epochs, size.FEW_STEPS * step_epochs))
-    search = climb_rates("", target, [point_of(rate)], min(epochs, setup.epochs), COARSE, BRIEF_TRIALS)
+
+def make_first_rung(setup: Setup) -> Setup:
+    """Return the baseline of a run with its first guesses, and with a budget in epochs."""
+    baseline = make_baseline(setup)
+    return _set_epochs(baseline, min(baseline.epochs, count_budget_epochs(setup)))
+
+
+def climb_ladder(trials: Trials, setup: Setup) -> FoundRates:
+    """Return the rates and the batches of a run with a target and of its baseline, or raise `NothingLearns`."""
+    target = setup.settings.target
+    baseline = make_first_rung(setup)
+    run = _set_epochs(setup, count_budget_epochs(setup))
+    question = _pose_ladder(trials, baseline)
+    start = make_start(question, target)
+    ladder = Ladder(start, MOST_EPOCHS if has_default_budget(setup) else run.epochs)
+    if setup.taken_from is not None:
+        learning, curve = trials.run(find_learning(start), target)
+        ladder = replace(ladder, rate=learning.rate, curve=curve)
+    if has_default_budget(setup) and why_length_matters(setup):
+        ladder = replace(ladder, start=replace(start, others=(*start.others, (EPOCHS, start.epochs))))
+
+    row = pose_row_question(run, baseline, "", trials.add_case(run))
+    if BATCH in setup.open_settings:
+        fastest = trials.run(ladder.find_fastest(trials.add_timed_case(baseline), question.most_batch), target)
+        of_row = _find_open_row(trials, ladder, run, row, fastest.batch)
+    else:
+        fastest = trials.run(ladder.find_first_rung(), target)
+        of_row = trials.run(ladder.find_row(row, ()), target)
+    if of_row.best.first.left >= 1:
+        raise _explain_miss(of_row, setup)
+
+    rates = FoundRates(of_row.best.rate, fastest.best.rate)
+    if BATCH in setup.open_settings:
+        rates = replace(rates, batch_size=int(dict(of_row.others)[BATCH]), baseline_batch_size=fastest.batch)
+    if EPOCHS not in setup.suited:
+        return rates
+    rates = replace(rates, epochs=_choose_epochs(of_row, run), baseline_epochs=_choose_epochs(fastest, baseline))
+    can_end = target.resolution is not None and not why_no_early_end(setup)
+    return replace(
+        rates, ends_at_target=can_end and setup.taken_from is not None and UNTIL_TARGET in setup.open_settings
+    )
+
+
+def _pose_ladder(trials: Trials, baseline: Setup) -> Question:
+    return pose_baseline_question(baseline, "", trials.add_case(baseline))
+
+
+def _find_open_row(trials: Trials, ladder: Ladder, run: Setup, row: Question, baseline_batch: int) -> Rung:
+    """Return the rate of a run at the batch that suits its baseline's, or at the first lower one that serves it."""
+    batch = choose_row_batch(row, baseline_batch)
+    while batch > row.batch:
+        if _accepts_batch(replace(run, problem=trials.problem), batch):
+            rung = trials.run(ladder.find_row(row, ((BATCH, batch),)), ladder.start.target)
+            if rung.best.epochs <= ladder.most_epochs / 2:
+                return rung
+        batch //= 2
+    return trials.run(ladder.find_row(row, ((BATCH, row.batch),)), ladder.start.target)
+
+
+def _accepts_batch(run: Setup, batch: int) -> bool:
+    """Return whether the checks of a run pass with another batch, whose steps are no larger than the training set."""
     try:
-        return RaceWinner(trials.run_briefly(search, label).rate / BRIEF_MARGIN, is_brief=True)
-    except NoTrials:
-        raise SearchFailed("torchrun and Slurm cannot run trials, and this model cannot have them simulated") from None
+        checked, _ = check_setup(apply_settings(run, ((BATCH, batch),)))
+    except UserError:
+        return False
+    return checked.step_samples <= run.problem.num_samples
 
 
-def _count_short_steps(setup: Setup) -> int:
-    return max(ROUGH_STEPS, STALE_STEPS * count_stale_updates(setup))
+def _choose_epochs(rung: Rung, setup: Setup) -> float:
+    """Return the budget that replaces a default one: the length of a rung's schedule, or room for its target."""
+    if EPOCHS in dict(rung.others):
+        return float(dict(rung.others)[EPOCHS])
+    return max(setup.epochs, float(math.ceil(BUDGET_FACTOR * rung.best.epochs))) if rung.has_arrived else setup.epochs
+
+
+def _explain_miss(rung: Rung, setup: Setup) -> NothingLearns:
+    result = rung.best.first
+    if result.has_crashed or result.is_refused:
+        return TrialsCrash(f"the trials have failed: {result.error}")
+    rates = f"no learning rate from {min(rung.best.tried):g} to {max(rung.best.tried):g}"
+    fix = "check its settings, or set algorithm.learning_rate"
+    return NothingLearns(f"algorithm={setup.choices['algorithm']} learns with {rates}: {fix}")
+
+
+def try_briefly(trials: Trials, setup: Setup) -> FoundRates:
+    """Return safe rates from a few short trials, for a large or slow model. Raise `NothingLearns` if none learns."""
+    baseline = make_first_rung(setup)
+    baseline_rate = first_rate = baseline.algorithm.learning_rate
+    is_short_or_absent = size.may_be_shortened(setup) or setup.settings.baseline == "none"
+    if not (setup.problem.is_large and (is_short_or_absent or size.why_no_room(baseline))):
+        first_rate = _find_brief_rate(trials, baseline, baseline_rate)
+        baseline_rate = first_rate / BRIEF_MARGIN
+    run = _set_epochs(setup, count_budget_epochs(setup))
+    rate = _find_brief_rate(trials, run, first_rate / 2 ** round(math.log2(count_stale_updates(run))))
+    return FoundRates(rate / BRIEF_MARGIN, baseline_rate, is_brief=True)
+
+
+def _find_brief_rate(trials: Trials, setup: Setup, rate: float) -> float:
+    epochs = _count_brief_epochs(setup)
+    target = setup.settings.target
+    start = Start(trials.add_case(setup), (), target, rate, 2 * epochs, compute_step_epochs(setup))
+    return trials.run(find_rough_rate(start, epochs, BRIEF_TRIALS), target)
+
+
+def lower_rate(trials: Trials, setup: Setup) -> FoundRates:
+    """Return the user's rate for the baseline. The run's is lower if stale updates make that rate unstable."""
+    rate = setup.algorithm.learning_rate
+    run = _set_epochs(setup, count_budget_epochs(setup))
+    lowering = lower_unstable_rate(trials.add_case(run), rate, _count_short_epochs(run), count_stale_updates(run))
+    return FoundRates(trials.run(lowering, setup.settings.target), baseline_rate=rate)
+
+
+def _count_short_epochs(setup: Setup) -> float:
+    steps = max(BRIEF_STEPS, STALE_STEPS * count_stale_updates(setup))
+    return min(setup.epochs, steps * compute_step_epochs(setup))
+
+
+def _count_brief_epochs(setup: Setup) -> float:
+    part_of_budget = max(BRIEF_FRAC * setup.epochs, size.FEW_STEPS * compute_step_epochs(setup))
+    return min(_count_short_epochs(setup), part_of_budget)
 
 
 def _set_epochs(setup: Setup, epochs: float) -> Setup:
     """Return a setup that trains for some epochs, without any other limit."""
     budget = Budget(epochs, USUAL_OBSERVATIONS)
     return replace(setup, settings=replace(setup.settings, budget=budget))
-
-
-def _set_target(setup: Setup, target: Target) -> Setup:
-    return replace(setup, settings=replace(setup.settings, target=target))

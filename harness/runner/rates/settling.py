@@ -1,84 +1,207 @@
-"""Gives a checked run the learning rates that `defaults/rate.py` has left to trials, with its target and its budget.
+"""Gives a checked run the rates, the batches, the target and the budget that the defaults have left to trials.
 
-A resumed run has the rates of its manifest. A sweep keeps those of each row in a file `rate-*.json`, so that all seeds
-of the row have the same ones, even if they are added by a later release.
+A resumed run has those of its manifest. A sweep keeps those of each row in a file `rate-*.json`, so that all seeds of
+the row have the same ones, even if they are added by a later release.
 """
 
 import json
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 from omegaconf import DictConfig, OmegaConf
 
-from harness.environment.claims import claim
-from harness.errors import UserError
-from harness.records.index import key
+from harness.records.index import RunIndex, key
+from harness.records.migrations import searches
 from harness.records.record import Record
-from harness.runner.baselines.setups import FOUND
-from harness.runner.baselines.taken_target import find_shared_learning, set_target
+from harness.runner.baselines.setups import FOUND, make_matching_baseline
+from harness.runner.baselines.size import why_no_room
 from harness.runner.building.components import build_tracking
 from harness.runner.check import check_setup
-from harness.runner.checks.budget import check_early_end
-from harness.runner.defaults.keys import EPOCHS, RATE
+from harness.runner.checks.budget import check_early_end, why_length_matters
+from harness.runner.defaults.keys import BATCH, EPOCHS, METRIC, RATE, UNTIL_TARGET
 from harness.runner.found_rates import SEARCHED, FoundRates
-from harness.runner.rates.kept import write_fields
-from harness.runner.rates.search import RunSearch
-from harness.runner.rates.trials import SearchFailed
+from harness.runner.identity import identify_problem
+from harness.runner.rates import price, search
+from harness.runner.rates.questions import count_budget_epochs, has_ignored_rate
+from harness.runner.rates.running import why_not_tunable
+from harness.runner.rates.taken_target import (
+    count_rows,
+    find_once,
+    find_target_file,
+    find_task_folder,
+    list_rivals,
+    list_target_notes,
+    read_learning,
+    set_target,
+)
+from harness.runner.rates.trials import NoMachine, Trials
 from harness.runner.setup import Setup
 from harness.settings.arguments import read_setting_key
 from harness.settings.defaults import REPLACES
-from harness.settings.folders import shown
 from harness.terminal.progress import Progress
-from harness.tuning.level import Learning
+from harness.tuning.level import Learning, TrialsCrash
+
+type Answer = tuple[FoundRates | None, Learning | None]
 
 
-def settle_rates_(config: DictConfig, setup: Setup, progress: Progress, resumes: bool = False) -> Setup:
-    """Return the setup with its final learning rate and budget, and write these into its configuration.
+def settle_search_(
+    config: DictConfig, setup: Setup, notes: Sequence[str], progress: Progress, resumes: bool = False
+) -> tuple[Setup, list[str]]:
+    """Return the setup with its final settings, and the notes of its checks for these. Write them into `config` too.
 
     Raises:
-        UserError: if a sweep's file of rates is damaged.
+        UserError: if no learning rate improves the model, or if a sweep's file of rates is damaged.
     """
     if resumes:
-        return _restore_rates(setup)
-    if not setup.needs_rate_trials:
-        return setup
-    try:
-        rates, learning = _find_for_row(config, setup, progress)
-    except SearchFailed as failure:  # the run reports a fault of its own, and the next command searches again
-        progress.say(f"note: {RATE}={setup.algorithm.learning_rate:g} stays, since the trials have failed: {failure}")
-        return _check_early_end(setup.without_rate_trials())
+        setup = _restore_answer(setup)
+    elif setup.needs_rate_trials and has_ignored_rate(setup):  # the user has given the scheduler its rates
+        setup = replace(setup, rate_source="user", needs_rate_trials=False)
+    elif setup.needs_rate_trials and search.is_too_short(setup):
+        setup = setup.without_rate_trials()
+    searches_rate = setup.needs_rate_trials and not resumes
+    if searches_rate or _needs_tuned_target(setup):
+        checked = setup
+        try:
+            setup = _apply_answer_(config, setup, *_find_answer(config, setup, progress, searches_rate))
+        except (NoMachine, TrialsCrash) as failure:  # the run reports a fault of its own, and the next command searches
+            if setup.rate_source == "search" or isinstance(failure, TrialsCrash):
+                progress.say(f"note: {RATE}={setup.algorithm.learning_rate:g} stays, since {failure}")
+            setup = setup.without_rate_trials()
+        if searches_rate and setup.found_rates is not None and (line := _describe_rates(setup, setup.found_rates)):
+            progress.say(f"note: {line}")
+        if _has_other_notes(setup, checked):
+            notes = _renew_notes(setup, notes)
+    if not resumes:
+        check_early_end(setup.without_rate_trials(), obstacle="")  # a search may have taken no target to end at
+    return setup, [*notes, *list_target_notes(setup)]
+
+
+def _has_other_notes(setup: Setup, checked: Setup) -> bool:
+    """Return whether a search has changed a setting on which the notes of the checks may depend."""
+    return any(setup.suited.get(name) != checked.suited.get(name) for name in (BATCH, EPOCHS, METRIC, UNTIL_TARGET))
+
+
+def _renew_notes(setup: Setup, notes: Sequence[str]) -> list[str]:
+    """Return the notes of a run's checks, with new ones in place of those on its earlier budget and batch."""
+    _, renewed = check_setup(setup)
+    kept = [note for note in notes if "budget." not in note and BATCH not in note]
+    return list(dict.fromkeys([*kept, *renewed]))
+
+
+def _needs_tuned_target(setup: Setup) -> bool:
+    """Return whether `baseline=tuned` has to take a target."""
+    if setup.settings.baseline != "tuned" or setup.settings.target.level is not None:
+        return False
+    return not (why_not_tunable(setup) or why_no_room(make_matching_baseline(setup)))
+
+
+def _restore_answer(setup: Setup) -> Setup:
+    """Return a resumed run with its target and the result of its search. Its own rate is among its stored settings."""
+    manifest = Record(setup.invocation.directory).manifest()
+    stored = manifest.get(SEARCHED)
+    setup = setup.without_rate_trials() if stored is None else replace(setup, found_rates=FoundRates(**stored))
+    taken = manifest.get("taken_target")
+    if setup.settings.target.level is None and taken and taken["metric"] == setup.settings.target.metric:
+        learning = read_learning(taken["learning"], setup)
+        assert learning is not None
+        return set_target(setup, learning)
+    return setup
+
+
+def _find_answer(config: DictConfig, setup: Setup, progress: Progress, searches_rate: bool) -> Answer:
+    """Return the rates and the source of the target that the run's sweep has kept, or else search them."""
+    sweep = setup.invocation.sweep
+    folder = find_task_folder(config, setup)
+    trials = search.open_trials(setup, progress, count_rows(folder))
+    row_file = None
+    if folder is not None:
+        trials.inputs.open_folder(folder)
+        row = sorted(word for word in setup.invocation.overrides if read_setting_key(word) != "seed")
+        name = f"rate-{key({'row': row})}.json"
+        row_file = searches.find_rate_file(Path(sweep.directory), name) or folder / name
+
+    def find_fields() -> dict[str, Any]:
+        rates, learning = _search(config, setup, trials, folder, searches_rate)
+        return {SEARCHED: rates and vars(rates), "learning": learning and vars(learning)}
+
+    def read_fields(fields: dict[str, Any]) -> Answer:
+        return fields[SEARCHED] and FoundRates(**fields[SEARCHED]), read_learning(fields["learning"], setup)
+
+    with trials.show_progress():
+        answer = find_once(row_file, read_fields, find_fields)
+    if folder is not None:
+        trials.inputs.add_files(folder)
+    return answer
+
+
+def _search(config: DictConfig, setup: Setup, trials: Trials, folder: Path | None, searches_rate: bool) -> Answer:
+    climbs = searches_rate and setup.rate_source == "search" and not price.is_slow(setup, count_budget_epochs(setup))
+    learning = None
+    if setup.settings.target.level is None and (climbs or _needs_tuned_target(setup)):
+
+        def take_learning() -> dict[str, Any]:
+            if earlier := _read_indexed_learning(setup):
+                return earlier
+            rivals = [rival for rival in list_rivals(setup, folder) if not search.is_too_short(rival)] or [setup]
+            return vars(search.take_learning(trials, setup, list(map(search.make_first_rung, rivals))))
+
+        learning = find_once(
+            find_target_file(config, setup, folder), partial(read_learning, setup=setup), take_learning
+        )
+    if not searches_rate:
+        return None, learning
+    if setup.rate_source != "search":
+        return search.lower_rate(trials, setup), learning
+    if not climbs:
+        return search.try_briefly(trials, setup), learning
+    return search.climb_ladder(trials, setup if learning is None else set_target(setup, learning)), learning
+
+
+def _read_indexed_learning(setup: Setup) -> dict[str, Any] | None:
+    """Return the source of the target that the run's sweep has kept in the index of runs; mostly None."""
+    sweep = setup.invocation.sweep
+    if not sweep or setup.settings.baseline != "tuned":
+        return None
+    problem_id = identify_problem(replace(setup, settings=replace(setup.settings, seed=0)))
+    index = RunIndex(Path(setup.settings.runs_dir))
+    return searches.read_indexed_learning(index, sweep.directory, problem_id, setup.settings.target)
+
+
+def _apply_answer_(config: DictConfig, setup: Setup, rates: FoundRates | None, learning: Learning | None) -> Setup:
+    """Return the setup with the settings that a search has found, and write those that differ into `config`."""
+    changes: dict[str, tuple[Any, str]] = {}  # the values that may differ, each with its reason or with ""
     if learning is not None:
         setup = set_target(setup, learning)
-    if line := _describe_rates(setup, rates):
-        progress.say(f"note: {line}")
-    setup = _check_early_end(setup)
-    budget = setup.settings.budget
-    if rates.epochs is not None:
-        if rates.epochs > setup.epochs:
-            note = f"{EPOCHS}={rates.epochs:g}{REPLACES}the best trial has needed about half of that to the target"
-            setup = replace(setup, suited={**setup.suited, EPOCHS: note})
-        budget = replace(budget, epochs=rates.epochs)
+        changes[METRIC] = learning.metric, "the problem has a test set"
+    if rates is not None:
+        batch_size = rates.batch_size or setup.algorithm.batch_size
+        algorithm = replace(setup.algorithm, learning_rate=rates.rate, batch_size=batch_size)
+        budget = setup.settings.budget
+        budget = replace(
+            budget, epochs=rates.epochs or budget.epochs, until_target=budget.until_target or rates.ends_at_target
+        )
+        invocation = setup.invocation.add_overrides(
+            [f"{UNTIL_TARGET}=true"] if rates.ends_at_target and not why_length_matters(setup) else []
+        )
+        settings = replace(setup.settings, budget=budget)
+        setup = replace(setup, algorithm=algorithm, settings=settings, invocation=invocation, found_rates=rates)
+        changes[RATE] = rates.rate, ""
+        changes[BATCH] = batch_size, f"one worker is fastest with a batch of {rates.baseline_batch_size}"
+        changes[EPOCHS] = budget.epochs, "the trials have needed a part of that to reach the target"
+        changes[UNTIL_TARGET] = budget.until_target, "the speedup needs no further steps"
+    suited = dict(setup.suited)
+    for name, (value, reason) in changes.items():
+        if value != OmegaConf.select(config, name):
+            shown = f"{value:g}" if isinstance(value, float) else json.dumps(value).strip('"')
+            suited[name] = reason and f"{name}={shown}{REPLACES}{reason}"
+            OmegaConf.update(config, name, value)
+    if rates is not None and rates.epochs is not None:  # the default's interpolation gives way to `until_target`
         OmegaConf.update(config, EPOCHS, rates.epochs)
-    if rates.rate != setup.algorithm.learning_rate:
-        OmegaConf.update(config, RATE, rates.rate)
-        setup = replace(setup, suited={**setup.suited, RATE: ""})
-    algorithm = replace(setup.algorithm, learning_rate=rates.rate)
-    setup = replace(setup, algorithm=algorithm, settings=replace(setup.settings, budget=budget), found_rates=rates)
-    has_stale_tracking = any(f"${{{name}}}" in str(config.tracking) for name in (RATE, EPOCHS))
-    return replace(setup, tracking=build_tracking(config)) if has_stale_tracking else setup
-
-
-def renew_notes(setup: Setup, notes: Sequence[str]) -> list[str]:
-    """Return the notes of a run whose budget has grown since its checks, in place of those on its earlier budget."""
-    _, renewed = check_setup(setup)
-    return list(dict.fromkeys([*(note for note in notes if "budget." not in note), *renewed]))
-
-
-def _check_early_end(setup: Setup) -> Setup:
-    """Refuse a run that is to end at its target, if its search has taken none."""
-    check_early_end(setup.without_rate_trials(), obstacle="")
-    return setup
+    has_stale_tracking = any(f"${{{name}}}" in str(config.tracking) for name in changes)
+    return replace(setup, suited=suited, tracking=build_tracking(config) if has_stale_tracking else setup.tracking)
 
 
 def _describe_rates(setup: Setup, rates: FoundRates) -> str:
@@ -89,47 +212,8 @@ def _describe_rates(setup: Setup, rates: FoundRates) -> str:
         return unstable if rates.rate != rates.baseline_rate else ""
     if rates.is_brief:
         return f"a few short trials have chosen {rate}"
-    of_baseline = f" for the run, and {rates.baseline_rate:g} for its baseline"
-    return f"trials have chosen {rate}{of_baseline if setup.settings.baseline in FOUND else ''}"
-
-
-def _restore_rates(setup: Setup) -> Setup:
-    """Return a resumed run with the result of its search. Its own rate and budget are among its stored settings."""
-    stored = Record(setup.invocation.directory).manifest().get(SEARCHED)
-    return setup.without_rate_trials() if stored is None else replace(setup, found_rates=FoundRates(**stored))
-
-
-def _find_for_row(config: DictConfig, setup: Setup, progress: Progress) -> tuple[FoundRates, Learning | None]:
-    """Return the rates and the source of the target that a sweep's row has kept, or else search them."""
-    sweep = setup.invocation.sweep
-    if not sweep:
-        return _search(config, setup, progress)
-    row = sorted(word for word in setup.invocation.overrides if read_setting_key(word) != "seed")
-    file = Path(sweep.directory, f"rate-{key({'row': row})}.json")
-    with claim(str(file)):  # a lock, since another seed may be searching now
-        if file.exists():
-            return _read_row(file)
-        rates, learning = _search(config, setup, progress)
-        write_fields(file, {SEARCHED: vars(rates), "learning": learning and vars(learning)})
-        return rates, learning
-
-
-def _read_row(file: Path) -> tuple[FoundRates, Learning | None]:
-    try:
-        content = json.loads(file.read_text(encoding="utf-8"))
-        return FoundRates(**content[SEARCHED]), content["learning"] and Learning(**content["learning"])
-    except (KeyError, OSError, TypeError, ValueError) as error:
-        fix = "restore it from a copy, or delete it, so that the sweep searches that rate again"
-        raise UserError(f"{shown(file)} cannot be read: {fix}") from error
-
-
-def _search(config: DictConfig, setup: Setup, progress: Progress) -> tuple[FoundRates, Learning | None]:
-    search = RunSearch(setup, progress)
-    if setup.rate_source != "search":
-        return search.lower_rate(), None
-    learning = None
-    if setup.settings.target.level is None:
-        seeded_problem = str(config.problem) if "${seed}" in str(config.problem) else ""
-        learning = find_shared_learning(setup, search.find_learning, seeded_problem)
-    with_target = setup if learning is None else set_target(setup, learning)
-    return search.find_rates(with_target.settings.target), learning
+    of_run = f"{rate} {BATCH}={rates.batch_size}" if rates.batch_size else rate
+    if setup.settings.baseline not in FOUND:
+        return f"trials have chosen {of_run}"
+    batch = f" with a batch of {rates.baseline_batch_size}" if rates.baseline_batch_size else ""
+    return f"trials have chosen {of_run} for the run, and {rates.baseline_rate:g}{batch} for its baseline"

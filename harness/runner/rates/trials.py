@@ -1,177 +1,219 @@
-"""Runs the trials of a run's searches. They count samples and not seconds, and have a seed of their own.
+"""Runs the trials of a run's searches, and none of them twice. They count samples, and have a seed of their own.
 
-Trials run in one fixed simulation, whatever hardware the run has. So a run gets the same rate on every machine and
-network, and no process has to start for a trial. The run's own hardware takes over if the simulation refuses the run,
-if the model is large, or if the run has a GPU and the model is slow or fails without it.
+Trials run in one fixed simulation, whatever hardware the run has. So a rate does not depend on the machine or the
+network, and no process has to start for a trial. The run's own hardware takes over for timings, if the simulation
+refuses the run, if the model is large, or if the run has a GPU and the model is slow or fails without it.
+
+The results go into a journal in `runs/searches/`, one for each problem. There further seeds, rows and commands find
+them, as long as `kept.py` says that they hold.
 """
 
+import json
 import math
-from collections.abc import Callable, Sequence
-from contextlib import suppress
-from dataclasses import replace
-from functools import cache, cached_property, partial
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import asdict, replace
+from functools import cache
+from pathlib import Path
 
 from omegaconf import DictConfig, OmegaConf
-from torch.utils.flop_counter import FlopCounterMode
 
-from hardware.simulated.machine import Simulated
 from harness.budget import Budget
+from harness.calibration import twins
+from harness.calibration.in_use import is_twin
 from harness.core.checkpoints.attempt import Checkpointing
 from harness.core.checkpoints.faults import Faults
+from harness.environment.claims import claim
 from harness.environment.hidden import scrubbed
-from harness.errors import UserError, guard_optional_check
-from harness.problems.dry_runs import dry_run_model, first_samples
-from harness.runner.baselines.size import FEW_OBSERVATIONS, PaceWatcher, TooLong
-from harness.runner.baselines.trials import run_and_score, try_setup
+from harness.environment.json_lines import append_line, read_lines
+from harness.environment.whole_files import explain_unwritable
+from harness.environment.working_directory import project_folder
+from harness.errors import UserError
+from harness.records import stored_calibration
+from harness.records.canonical import digest, to_json
+from harness.records.manifest import host
+from harness.runner.baselines.origin import run_key
 from harness.runner.check import check_setup
 from harness.runner.checks.budget import why_length_matters
-from harness.runner.defaults.batch import count_global_batch
+from harness.runner.identity import describe_problem
+from harness.runner.rates import price
+from harness.runner.rates.kept import SearchInputs
+from harness.runner.rates.questions import count_budget_epochs, runs_kernel
+from harness.runner.rates.running import apply_settings, run_trial, time_host
 from harness.runner.scaling import Measurements, Scaling
 from harness.runner.setup import Setup
 from harness.settings.build import build
 from harness.settings.folders import CONF
 from harness.settings.options import with_parts
+from harness.target import Target
 from harness.terminal.progress import Progress
-from harness.tuning.rehearsal import REHEARSAL
-from harness.tuning.trials import RATE, Result, Search, Trial, driven
+from harness.tuning.trials import EPOCHS, Result, Search, Trial, build_from, driven
 
 # A simulation is an option of `hardware` with one of `hardware/compute`. Fixed costs are the quickest to simulate, but
 # a split model needs the cost of each operator. So does a shared model, whose gradients would otherwise never be stale.
 CLUSTER = ("sim_ethernet", "fixed")
 DETAILED_CLUSTER = ("sim_ethernet", "cascade_lake_core")
 SHARED_MEMORY = ("sim_cpu", "cascade_lake_core")
-RESOLUTION = 0.1  # the `target.resolution` of trials
-MOST_CPU_FLOPS = 2e10  # of one worker's step, which then takes a core about half a second
+FOLDER = "searches"
+JOURNAL = "trials.jsonl"
 
 
-class NoTrials(Exception):
-    """Ends a search whose trials are too slow on every machine, or that has no machine."""
-
-
-class SearchFailed(Exception):
-    """Ends a search whose trials crash, or learn nothing. It has no result that could be kept."""
+class NoMachine(Exception):
+    """Ends a search whose trials no machine can run."""
 
 
 class Trials:
-    """Runs the trials of one setup at any learning rate, and none of them twice.
+    """The trials of one checked run, of its baseline, and of other runs on its problem.
 
     Args:
-        setup: a checked run or its baseline.
-        paced_epochs: a model is slow if these epochs would take longer than a whole baseline may (`size.LONG_S`).
+        trial_samples, other_samples: the estimated samples of the trials, and those of the runs that follow them.
+
+    Attributes:
+        problem: the problem of all trials. A dataset may have state, so they leave the run's own untouched.
+        inputs: what they read.
     """
 
-    def __init__(self, setup: Setup, paced_epochs: float, progress: Progress) -> None:
-        self.setup = setup
-        self._paced_samples = paced_epochs * setup.problem.num_samples
+    def __init__(self, setup: Setup, progress: Progress, trial_samples: float, other_samples: float = 0.0) -> None:
+        self.problem = setup.problem.without_data() if setup.problem.may_augment else setup.problem
+        self.inputs = SearchInputs(replace(setup, problem=self.problem))
         self._progress = progress
-        self._results: dict[tuple[int, Trial, float | None], Result] = {}  # by machine, trial and target
+        self._expected_samples = price.round_samples(trial_samples)
+        self._other_samples = other_samples
+        self._cases: dict[Hashable, Setup] = {}
+        self._machines: dict[Hashable, list[Setup]] = {}  # by case, in the order in which they are tried
+        self._results: dict[str, Result] = {}  # by the keys of their trials
+        self._trained_samples = 0
+        self._phase = ExitStack()  # has the progress bar, from the first trial that the journal lacks
+        self._update: Callable[[int], None] | None = None
+        self._journal: Path | None = None
+        if setup.tracking.writes_files:
+            name = digest([describe_problem(setup), str(project_folder())])
+            self._journal = Path(setup.settings.runs_dir, FOLDER, name, JOURNAL)
+            self.inputs.open_folder(self._journal.parent)
 
-    def run[Found](self, begin: Callable[[], Search[Found]], label: str, level: float | None = None) -> Found:
-        """Return what a search finds on the first machine that is fast enough. `level` is the target of its trials.
+    @contextmanager
+    def show_progress(self) -> Iterator[None]:
+        """Show one progress bar for all trials in this block, if any has to run."""
+        with self._phase:
+            yield
+        if self._update is not None and self._journal is not None:
+            self.inputs.add_files(self._journal.parent)
+
+    def add_case(self, setup: Setup) -> str:
+        """Return the case of the trials that count the epochs of a setup. Equal trainings have equal cases."""
+        setup = _drop_events(replace(setup, problem=self.problem))
+        machine = setup if runs_kernel(setup) else move_to_simulation(setup, CLUSTER)
+        case = _identify_training(machine)
+        self._cases.setdefault(case, setup)
+        return case
+
+    def add_timed_case(self, baseline: Setup) -> str:
+        """Return the case of a baseline's timings. A twin has those of its real run, so that both take one batch."""
+        setup = _drop_events(replace(baseline, problem=self.problem))
+        if is_twin(setup.calibration) and not stored_calibration.is_named():
+            setup = replace(setup, hardware=twins.real(1, "auto"), scaling=Scaling(), calibration={})
+        if setup.hardware.kind == "real" and not setup.hardware.has_gpus:
+            case = digest([self.add_case(setup), host()])
+        else:
+            case = digest(["timed", _identify_training(setup)])
+        self._machines.setdefault(case, [setup])
+        return case
+
+    def run[Found](self, search: Search[Found], target: Target) -> Found:
+        """Return what a search finds, whose races go to a target.
 
         Raises:
-            NoTrials: if the model is large or slow.
-            SearchFailed: if the trials fail on the last machine.
+            NoMachine: under a launcher, if the trials cannot be simulated.
         """
-        for number in range(0 if self.setup.problem.is_large else len(self._machines)):
-            try:
-                return self._drive(begin(), label, number, level, is_paced=True)
-            except TooLong:
-                continue
-            except SearchFailed:
-                if number + 1 == len(self._machines):
-                    raise
-        raise NoTrials
+        return driven(search, lambda trials: [self._find_result(trial, target) for trial in trials])
 
-    def run_briefly[Found](self, search: Search[Found], label: str) -> Found:
-        """Return what a search of a few short trials without a target finds, on the GPU if the run has one.
+    def _find_result(self, trial: Trial, target: Target) -> Result:
+        """Return the result of a trial from the journal, or else run it and add it. A crash is not kept."""
+        goal = {"race": [target.metric, target.rises, target.level], "curve": [target.rises], "timing": []}[trial.kind]
+        key = digest([repr(trial), goal])
+        if key in self._results:
+            return self._results[key]
+        with claim(key):  # a lock, since another job may be running this trial now
+            if self._journal is not None:
+                self._results |= read_lines(self._journal, _parse_line).entries
+            if key not in self._results:
+                result = self._results[key] = self._run_on_machine(trial, target)
+                if self._journal is not None and not result.has_crashed:
+                    with explain_unwritable(self._journal):
+                        append_line(self._journal, to_json({"key": key, **asdict(trial), **asdict(result)}))
+        return self._results[key]
 
-        Raises:
-            NoTrials: if no machine can run them.
-            SearchFailed: if they fail.
-        """
-        if not self._machines:
-            raise NoTrials
-        return self._drive(search, label, len(self._machines) - 1, level=None, is_paced=False)
+    def _run_on_machine(self, trial: Trial, target: Target) -> Result:
+        """Run a trial on the first machine of its case. After a crash, the next one takes over, if there is one."""
+        if trial.case not in self._machines:
+            self._machines[trial.case] = _list_machines(self._cases[trial.case])
+        machines = self._machines[trial.case]
+        if not machines:
+            raise NoMachine("torchrun and Slurm cannot run trials, and this model cannot have them simulated")
+        if self._update is None:
+            self._begin(machines[0])
+        result = _try_trial(machines[0], trial, target, self._show_samples)
+        self._trained_samples += result.samples
+        if result.has_crashed and len(machines) > 1:
+            del machines[0]
+            return self._run_on_machine(trial, target)
+        return result
 
-    @cached_property
-    def _machines(self) -> list[Setup]:
-        """The setup on each machine that may run trials, in the order in which they are tried."""
-        setup = _drop_events(self.setup)
-        hardware = setup.hardware
-        uses_gpu = hardware.values_on == "cuda" if isinstance(hardware, Simulated) else hardware.has_gpus
-        needs_own = setup.problem.is_large or (uses_gpu and _count_step_flops(setup) > MOST_CPU_FLOPS)
-        machines = [] if needs_own else _check_simulation(setup)
-        if (uses_gpu or not machines) and not hardware.joins_world:  # a launcher's ranks run only one program
-            machines.append(setup)
-        return machines
+    def _begin(self, machine: Setup) -> None:
+        """Say what the answer will take, and begin the progress bar."""
+        line = price.describe_price(self._expected_samples, self._other_samples, time_host(machine))
+        self._progress.announce(f"note: {line}")
+        phase = self._progress.phase("trials", self._expected_samples, of="expected samples", rate="")
+        self._update = self._phase.enter_context(phase)
+        self._update(0)
 
-    def _drive[Found](
-        self, search: Search[Found], label: str, number: int, level: float | None, is_paced: bool
-    ) -> Found:
-        """Run a search on one machine. It fails if its lowest rate crashes, since a high one may only have diverged."""
-        machine = self._machines[number]
-        target = replace(machine.settings.target, loss=None, value=level, resolution=RESOLUTION)
-        machine = replace(machine, settings=replace(machine.settings, target=target))
-        result_by_rate: dict[float, Result] = {}
-        first_samples = 2 * count_global_batch(machine)  # their steps may import or compile code, so they are not paced
-        trained = [0]  # the samples of each trial so far
-        with self._progress.phase(label, None, of="samples in trials", rate="") as update:
-
-            def watch(pace: PaceWatcher | None, samples: int) -> None:
-                trained[-1] = samples
-                update(sum(trained))
-                if pace is not None and samples > first_samples:
-                    pace(samples)
-
-            def run_all(trials: Sequence[Trial]) -> list[Result]:
-                results = []
-                for trial in trials:
-                    key = number, trial, level
-                    if key not in self._results:
-                        trained.append(0)
-                        pace = PaceWatcher(self._paced_samples) if is_paced else None
-                        self._results[key] = _run_trial(machine, trial, partial(watch, pace))
-                    results.append(self._results[key])
-                    result_by_rate[dict(trial.settings)[RATE]] = self._results[key]
-                if len(result_by_rate) > 2 and all(result.has_crashed for result in result_by_rate.values()):
-                    raise SearchFailed(results[0].error)
-                return results
-
-            try:
-                outcome = driven(search, run_all)
-            except UserError as error:
-                raise SearchFailed("no rate has improved the initial model") from error
-        lowest = result_by_rate[min(result_by_rate)]
-        if lowest.has_crashed:
-            raise SearchFailed(lowest.error)
-        return outcome
+    def _show_samples(self, samples: int) -> None:
+        samples += self._trained_samples
+        if samples >= self._expected_samples:
+            self._expected_samples = price.round_samples(1.5 * samples)
+            self._progress.expect(self._expected_samples)
+        assert self._update is not None
+        self._update(samples)
 
 
-def _run_trial(machine: Setup, trial: Trial, watch: Callable[[int], None]) -> Result:
+def _parse_line(line: bytes) -> tuple[str, Result]:
+    entry = json.loads(line)
+    return entry["key"], build_from(Result, entry)
+
+
+def _identify_training(setup: Setup) -> str:
+    """Return a key of a setup without what its trials set: the rate, the seed, the target, and mostly the budget."""
+    budget = Budget(setup.epochs if why_length_matters(setup) else 1.0, observations=1)
+    settings = replace(setup.settings, seed=0, budget=budget, target=Target(None))
+    return run_key(replace(setup, algorithm=replace(setup.algorithm, learning_rate=1.0), settings=settings))
+
+
+def _try_trial(machine: Setup, trial: Trial, target: Target, watch: Callable[[int], None]) -> Result:
     """Run one trial. An error in the user's code is in its result, and the run itself then reports it."""
-    setup = replace(machine, algorithm=replace(machine.algorithm, learning_rate=dict(trial.settings)[RATE]))
+    epochs = dict(trial.settings).get(EPOCHS, machine.epochs)
+    if not why_length_matters(machine):  # then only `stop_epochs` ends the trial
+        epochs = 2 * trial.stop_epochs or 1.0
+    settings = replace(machine.settings, budget=Budget(epochs, 1), target=replace(target, resolution=0.1))
     try:
-        if trial.case == REHEARSAL:
-            budget = Budget(trial.stop_epochs, FEW_OBSERVATIONS)
-            return run_and_score(
-                replace(setup, settings=replace(setup.settings, budget=budget, seed=trial.seed)), watch
-            )
-        if not why_length_matters(setup):  # then only `stop_epochs` ends the trial
-            setup = replace(setup, settings=replace(setup.settings, budget=Budget(2 * trial.stop_epochs, 1)))
-        return try_setup(setup, trial.seed, trial.stop_epochs, watch)
+        setup = apply_settings(replace(machine, settings=settings), trial.settings)
+    except UserError as error:
+        return Result(error=scrubbed(str(error)), is_refused=True)
+    try:
+        return run_trial(setup, trial, watch)
     except Exception as error:
         return Result(error=scrubbed(str(error)), is_refused=True, has_crashed=True)
 
 
-def _count_step_flops(setup: Setup) -> float:
-    """Return about the flops of one worker's step, from a forward pass over a few samples; 0 if that pass fails."""
-    problem = setup.problem
-    with guard_optional_check(), dry_run_model(problem) as model, FlopCounterMode(display=False) as counter:
-        samples = first_samples(problem)
-        problem.loss(model, samples)
-        return 3 * counter.get_total_flops() / len(samples) * setup.algorithm.count_batch_samples(problem)
-    return 0.0
+def _list_machines(setup: Setup) -> list[Setup]:
+    """Return the setup on each machine that may run its trials."""
+    is_quicker_on_gpu = (
+        price.uses_gpu(setup) and price.count_budget_flops(setup, count_budget_epochs(setup)) > price.GPU_FLOPS
+    )
+    needs_own = setup.problem.is_large or is_quicker_on_gpu or runs_kernel(setup)
+    machines = [] if needs_own and not setup.hardware.joins_world else _check_simulation(setup)
+    if (price.uses_gpu(setup) or not machines) and not setup.hardware.joins_world:  # its ranks run only one program
+        machines.append(setup)
+    return [] if setup.problem.is_large and setup.hardware.joins_world else machines
 
 
 def _check_simulation(setup: Setup) -> list[Setup]:

@@ -22,6 +22,7 @@ from harness.runner.build import rebuild_setup
 from harness.runner.checkpoint_weights import COPIES
 from harness.runner.checks import apply_checks
 from harness.runner.checks.workers import fit_workers_to_layers
+from harness.runner.defaults.keys import UNTIL_TARGET
 from harness.runner.found_rates import SEARCHED
 from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
@@ -83,6 +84,8 @@ def restore_settings(config: DictConfig, setup: Setup, record: Record) -> tuple[
         setup = rebuild_setup(config, setup)
 
     def is_exempt(key: str) -> bool:
+        if key == UNTIL_TARGET and key in manifest.get("suited", ()) and "budget.epochs" in typed.keys:
+            return True  # the run has ended at its target only since nobody had given it a budget
         return typed.covers(key) or key == "checkpoint.resume_from" or (key == WORKERS and keeps_workers)
 
     # Undo every difference from the stored settings that the user has not typed.
@@ -142,6 +145,7 @@ def list_derived_settings(setup: Setup, manifest: Mapping[str, Any]) -> list[str
     keys = ["algorithm.batch_size", "algorithm.learning_rate"] if manifest.get("was_resharded") else []
     if SEARCHED in manifest and setup.needs_rate_trials:
         keys += ["algorithm.learning_rate", "budget.epochs"]
+    keys += [key for key in manifest.get("suited", ()) if key in setup.open_settings]
     return [key for key in keys if key not in Typed(setup, manifest).keys]
 
 

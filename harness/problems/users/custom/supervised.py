@@ -25,6 +25,7 @@ from harness.problems.evaluation.classes import MeanOutput, MeanProbability
 from harness.problems.layered import Layered
 from harness.problems.named.metrics import build_metrics
 from harness.problems.named.targets import Target, imported, make_function
+from harness.problems.sample_sketch import have_samples_changed
 from harness.problems.streams.stream import Stream
 from harness.problems.users.custom.batches import Batches
 from harness.problems.users.custom.casts import Caster
@@ -192,6 +193,9 @@ class Supervised(Layered):
         if self.is_fake:
             return
         self._made.pop("metrics", None)
+        if self._made.get("has_trained") and self.may_augment and have_samples_changed(self):
+            del self._made["dataset"]
+        self._made["has_trained"] = True
         with unwatched():
             for key, made in list(self._made.items()):
                 if isinstance(made, Losses):

@@ -15,7 +15,7 @@ from harness.commands.tune.ending import list_tuning_doubts, print_ending
 from harness.commands.tune.study import BestRow
 from harness.crossing import DECIDING_GROWTH
 from harness.records.record import Record
-from harness.runner.baselines.trials import try_setup
+from harness.runner.rates.running import try_setup
 from harness.settings.composing import composed
 from harness.target import Target
 from harness.terminal.console import Terminal

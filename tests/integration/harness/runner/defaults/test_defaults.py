@@ -13,7 +13,7 @@ from harness.compare.reading.settings import settings
 from harness.errors import UserError
 from harness.records.manifest import manifest
 from harness.records.record import Record
-from harness.runner.baselines.trials import MOST_EPOCHS, stop_at_target
+from harness.runner.rates.running import MOST_EPOCHS, stop_at_target
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup
 from harness.runner.identity import describe_run
