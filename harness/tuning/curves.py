@@ -1,8 +1,9 @@
 """Reads the curve of a trial, and says when a trial is over.
 
-A way from one value to another is measured on the scale of asinh, which is linear below 1 and logarithmic above. On a
-log scale, most of a classifier's way would lie among the tiny losses of a model that only memorises. On a linear one,
-a regression with unscaled targets would be nearly done once it predicts their mean.
+A way from one value to another is measured on the scale of asinh, which is linear below a unit and logarithmic above.
+On a log scale, most of a classifier's way would lie among the tiny losses of a model that only memorises. On a linear
+one, a regression with unscaled targets would be nearly done once it predicts their mean. The unit is 1, or the value
+after the first few steps if that is smaller, as for a regression with tiny targets.
 """
 
 import math
@@ -23,13 +24,24 @@ def read_curve(rows: Sequence[Mapping[str, Any]], metric: str) -> Curve:
     return tuple({row.get("progress/epoch", 0.0): row[metric] for row in rows if metric in row}.items())
 
 
-def go_part_way(start: float, end: float, fraction: float) -> float:
+def go_part_way(start: float, end: float, fraction: float, unit: float = 1.0) -> float:
     """Return the value that lies a fraction of the way from one value to another.
 
     >>> [round(go_part_way(start, end, 0.9), 2) for start, end in ((2.3, 0.001), (1e6, 25.0), (0.1, 0.9))]
-    [0.16, 72.13, 0.81]
+    [0.16, 72.16, 0.81]
     """
-    return math.sinh(math.asinh(start) + fraction * (math.asinh(end) - math.asinh(start)))
+    return unit * math.sinh(math.asinh(start / unit) + fraction * measure_way(start, end, unit))
+
+
+def measure_way(start: float, end: float, unit: float = 1.0) -> float:
+    """Return the way from one value to another, which is negative if the value falls."""
+    return math.asinh(end / unit) - math.asinh(start / unit)
+
+
+def find_unit(curve: Curve) -> float:
+    """Return the unit of a curve's scale, from its first evaluation after the initial one."""
+    _, value = curve[1]
+    return min(1.0, abs(value)) or 1.0
 
 
 def find_best_value(curve: Curve, rises: bool) -> float:
@@ -62,7 +74,6 @@ def is_over(trial: Trial, target: Target, curve: Curve, steps: int) -> bool:
     first_half = tuple(point for point in curve if point[0] <= epochs / 2)
     if trial.kind != "curve" or steps < FLAT_STEPS or len(first_half) < 3:
         return False
-    start = math.asinh(curve[0][1])
-    way = math.asinh(find_best_value(curve, target.rises)) - start
-    gain = way - (math.asinh(find_best_value(first_half, target.rises)) - start)
-    return abs(gain) < FLAT * abs(way)
+    best = find_best_value(curve, target.rises)
+    gain = measure_way(find_best_value(first_half, target.rises), best, find_unit(curve))
+    return abs(gain) < FLAT * abs(measure_way(curve[0][1], best, find_unit(curve)))

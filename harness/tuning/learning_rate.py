@@ -24,6 +24,7 @@ DOUBLE = 2  # the grid points between a learning rate and its double
 COARSE = 4  # the grid points between two learning rates of the first, coarse search
 FURTHEST = 48  # the most grid points that a search moves from its first learning rate: a factor of 16 million
 WAY = 0.75  # a race is decided at this fraction of the way to the target
+UNIT_FACTOR = 5.0  # the unit of that way's scale is at most this multiple of the target, which may be tiny
 CAUTION = 1.1  # twice the rate wins only if it is faster by this factor
 BEHIND = 1.25  # a rival is given up after this multiple of the leader's epochs, in which a winner holds the target
 GROWTH = 3.0  # the factor by which trials get longer while none reaches the target
@@ -113,7 +114,8 @@ class Race:
     def find_hurdle(self, result: Result) -> tuple[float, float]:
         """Return the epochs and the value at which a race against a trial that has arrived is decided."""
         assert self.target.level is not None
-        value = go_part_way(result.curve[0][1], self.target.level, WAY)
+        unit = min(1.0, UNIT_FACTOR * abs(self.target.level)) or 1.0
+        value = go_part_way(result.curve[0][1], self.target.level, WAY, unit)
         return min(result.epochs, find_epochs_to(result.curve, value, self.target.rises)), value
 
     def refine(self, best: BestRate) -> Search[BestRate]:

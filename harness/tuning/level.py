@@ -15,7 +15,7 @@ from itertools import chain
 
 from harness.errors import UserError
 from harness.target import LOSS, Target
-from harness.tuning.curves import find_best_value, go_part_way
+from harness.tuning.curves import find_best_value, find_unit, go_part_way, measure_way
 from harness.tuning.learning_rate import COARSE, DOUBLE, FURTHEST, point_of, rate_at
 from harness.tuning.trials import (
     RATE,
@@ -82,13 +82,13 @@ def name_level(metric: str) -> str:
     return "loss" if metric == LOSS else "value"
 
 
-def choose_level(initial: float, best: float) -> float:
+def choose_level(initial: float, best: float, unit: float = 1.0) -> float:
     """Return the value of the target, without the digits that hardly change its distance from the best value.
 
     >>> choose_level(2.3, 0.001), choose_level(1e6, 25.0), choose_level(0.1, 1.0), choose_level(-1.0, -1.2)
-    (0.16, 70.0, 0.89, -1.179)
+    (0.16, 70.0, 0.89, -1.18)
     """
-    level = go_part_way(initial, best, FRACTION)
+    level = go_part_way(initial, best, FRACTION, unit)
     margin = abs(level - best) or math.ulp(level)
     return round(level, -math.floor(math.log10(margin / 2)))
 
@@ -97,7 +97,7 @@ def read_learning(rate: float, curve: Curve, target: Target) -> Learning:
     """Return how far a rate has got on its curve, and the level that follows."""
     (_, initial), *_, (epochs, _) = curve
     best = find_best_value(curve, target.rises)
-    return Learning(rate, epochs, initial, best, choose_level(initial, best), target.metric)
+    return Learning(rate, epochs, initial, best, choose_level(initial, best, find_unit(curve)), target.metric)
 
 
 @dataclass(frozen=True)
@@ -130,12 +130,12 @@ class Start:
         trial = Trial(self.case, settings, SEEDS[0], round_epochs(epochs), "curve", round_epochs(first_epochs))
         return replace(trial, metric=self.target.metric)
 
-    def measure_way(self, result: Result) -> float:
+    def measure_gain(self, result: Result) -> float:
         """Return how far a trial has improved the metric; minus infinity after an error."""
         if not result.curve:
             return -math.inf
-        fall = math.asinh(result.curve[0][1]) - math.asinh(find_best_value(result.curve, self.target.rises))
-        return -fall if self.target.rises else fall
+        rise = measure_way(result.curve[0][1], find_best_value(result.curve, self.target.rises))
+        return rise if self.target.rises else -rise
 
 
 def find_rough_rate(start: Start, epochs: float, enough_trials: float = math.inf) -> Search[float]:
@@ -155,7 +155,7 @@ def find_rough_rate(start: Start, epochs: float, enough_trials: float = math.inf
     while candidates:
         point = candidates[0]
         results[point] = yield from run_one(start.make_trial(rate_at(point), epochs, 0.75 * epochs))
-        ways = {point: start.measure_way(result) for point, result in results.items()}
+        ways = {point: start.measure_gain(result) for point, result in results.items()}
         best = max(sorted(ways), key=ways.__getitem__)
         lowest = min(ways)
         if ways[best] > 0 and len(results) >= enough_trials:
@@ -187,7 +187,7 @@ def find_learning(start: Start) -> Search[tuple[Learning, Result]]:
     for point in range(rough, rough - FURTHEST, -DOUBLE):  # a rate that leads early may diverge later
         trial = start.make_trial(rate_at(point), start.epochs / 2, start.short_epochs / 4)
         result = results[point] = yield from run_one(trial)
-        if start.measure_way(result) > 0:
+        if start.measure_gain(result) > 0:
             return read_learning(rate_at(point), result.curve, start.target), result
         if result.has_crashed and len(results) > 2:
             break

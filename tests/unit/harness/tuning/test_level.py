@@ -1,81 +1,110 @@
-"""The rule that takes a target from sequential training, on made-up responses whose best rate is known."""
+"""The rule that takes a target from sequential training, on made-up curves whose best rate is known."""
 
 import math
 
 import pytest
 
-from harness.errors import UserError
-from harness.target import Target
-from harness.tuning.level import Learning, find_best_learning, read_halfway
-from harness.tuning.trials import RATE, Result, driven
+from harness.target import LOSS, Target
+from harness.tuning.curves import is_over
+from harness.tuning.level import TEST_LOSS, NothingLearns, Start, TrialsCrash, choose_level, find_easiest_learning
+from harness.tuning.trials import RATE, Result, Trial, driven
 
 FALLING = Target(None)
-RISING = Target(None, "eval/loss", mode="max")
+RISING = Target(None, "eval/score", mode="max")
 
 
-def search(respond, target=FALLING):
-    """Return what the search finds from a rate of 0.1, and the rate and the epochs of each trial."""
-    rates = []
+def draw(*values):
+    return Result(curve=tuple((float(epochs), value) for epochs, value in enumerate(values)))
+
+
+def search(respond, target=FALLING, cases=("",), metrics=None):
+    """Return what the search finds from a rate of 0.1, with a budget of 10 epochs."""
+    starts = [Start(case, (), target, 0.1, 10.0, 0.01) for case in cases]
 
     def run(trials):
-        new_rates = [dict(trial.settings)[RATE] for trial in trials]
-        rates.extend(zip(new_rates, [trial.stop_epochs for trial in trials], strict=True))
-        return [respond(rate) for rate in new_rates]
+        return [respond(dict(trial.settings)[RATE], trial) for trial in trials]
 
-    return driven(find_best_learning("", target, 0.1, 10.0), run), rates
+    return driven(find_easiest_learning(starts, metrics or [target.metric]), run)
 
 
-@pytest.mark.parametrize("best_rate", [0.125, 2.0, 512.0, 2**-6, 2**-20])
-def test_the_best_rate_is_found_if_the_default_is_far_too_low_or_blows_up(best_rate):
-    def respond(rate):
-        if rate > 1.5 * best_rate:
-            return Result(error="diverged")
-        return Result(initial=2.0, halfway=2.0 * math.exp(-rate / best_rate))
+@pytest.mark.parametrize("best_rate", [0.25, 4.0, 256.0, 2**-6, 2**-20])
+def test_the_best_rate_is_found_if_the_guess_is_far_too_low_or_blows_up(best_rate):
+    lengths = []
 
-    learning, trials = search(respond)
-    assert learning.rate == pytest.approx(best_rate, rel=0.01)  # rates have three digits
-    assert len(set(trials)) == len(trials)
-    assert sum(epochs for _, epochs in trials) <= 6 * 10.0  # seven rates with the whole budget would cost more
+    def respond(rate, trial):
+        lengths.append(trial.stop_epochs)
+        return Result(error="diverged") if rate > 1.5 * best_rate else draw(2.0, 2.0 * math.exp(-rate / best_rate))
+
+    assert search(respond).rate == pytest.approx(best_rate, rel=0.01)  # rates have three digits
+    assert sorted(lengths)[-2:] == [0.625, 5.0]  # only the winner trains for long
 
 
-def test_a_loss_that_is_flat_in_the_short_trials_gets_the_whole_budget():
-    def respond(trial):
-        gain = dict(trial.settings)[RATE] == 4.0 and trial.stop_epochs == 10.0
-        return Result(initial=2.0, halfway=1.0 if gain else 2.0)
+def test_a_loss_that_is_flat_in_the_short_trials_gets_half_of_the_budget():
+    assert search(lambda rate, trial: draw(2.0, 1.0 if (rate, trial.stop_epochs) == (4, 5) else 2.0)).rate == 4.0
 
-    learning = driven(find_best_learning("", FALLING, 0.1, 10.0), lambda trials: list(map(respond, trials)))
-    assert (learning.rate, learning.epochs) == (4.0, 10.0)
+
+def test_a_rate_that_leads_early_and_diverges_later_is_halved():
+    def respond(rate, trial):
+        return Result(error="nan") if rate > (1 if trial.stop_epochs < 5 else 0.3) else draw(2.0, 2.0 - rate)
+
+    assert search(respond).rate == 0.25
 
 
 def test_a_rising_metric_takes_the_highest_value_and_a_target_below_it():
-    learning, _ = search(lambda rate: Result(initial=0.1, halfway=1.0 - 0.05 * abs(math.log2(rate))), RISING)
-    assert (learning.rate, learning.format_override(RISING)) == (1.0, "target.value=0.91")
+    learning = search(lambda rate, _: draw(0.1, 1.0 - 0.05 * abs(math.log2(rate))), RISING)
+    assert (learning.rate, learning.list_overrides()) == (1.0, ["target.metric=eval/score", "target.value=0.89"])
+
+
+@pytest.mark.parametrize(("initial", "best"), [(2.3, 0.3), (1e3, 1.0), (0.4012, 0.4003), (0.9, 0.0), (-3.0, -20.0)])
+def test_the_target_stays_a_little_easier_than_the_best_value_when_it_is_rounded(initial, best):
+    assert best < choose_level(initial, best) < best + (initial - best) / 4
+
+
+def test_the_target_lies_neither_among_memorised_losses_nor_at_the_mean_of_unscaled_targets():
+    assert choose_level(math.log(10), 1e-5) > 0.1
+    assert choose_level(1000**2 + 100**2, 10**2) < 0.05 * 100**2  # targets of 1000 +- 100, with a noise of 10
+
+
+def test_the_target_of_a_regression_with_tiny_targets_is_not_met_by_its_first_steps():
+    assert search(lambda rate, _: draw(0.05, 2e-4, 1e-6, 1e-6)).level < 2e-4
+
+
+def test_a_test_loss_counts_before_it_turns_and_one_lucky_evaluation_does_not():
+    learning = search(lambda rate, _: draw(1.4, 1.0, 0.2, 0.9, 0.9, 1.6, 3.0), metrics=[TEST_LOSS, LOSS])
+    assert (learning.metric, learning.best) == (TEST_LOSS, 0.9)
+
+
+@pytest.mark.parametrize("test_loss", [Result(), draw(1.0, 1.5)], ids=["absent", "rising"])
+def test_the_training_loss_gives_the_target_if_no_test_loss_falls(test_loss):
+    learning = search(lambda _, trial: draw(2.0, 1.0) if trial.metric == LOSS else test_loss, metrics=[TEST_LOSS, LOSS])
+    assert learning.metric == LOSS
+
+
+@pytest.mark.parametrize("cases", [(0.1, 1.0, 2.0), (2.0, 1.0, 0.1)])
+def test_several_cases_give_the_easiest_target_of_those_that_learn(cases):
+    assert search(lambda _, trial: draw(2.0, trial.case), cases=cases).best == 1.0
 
 
 @pytest.mark.parametrize(
-    ("initial", "halfway"), [(2.3, 0.3), (1000.0, 1.0), (0.4012, 0.4003), (5.0, 1e-13), (0.9, 0.0), (-3.0, -250.0)]
-)
-def test_the_target_stays_a_little_easier_than_the_best_value_when_it_is_rounded(initial, halfway):
-    level = Learning(1.0, 10.0, initial, halfway).level
-    assert halfway < level < halfway + (initial - halfway) / 8
-
-
-def test_the_target_of_a_regression_lies_near_its_final_loss():
-    assert Learning(1.0, 10.0, 1000.0, 1.0).level == 2.0
-
-
-def test_one_lucky_evaluation_does_not_set_the_value():
-    assert read_halfway([0, 1, 2, 3, 4], [9.0, 2.0, 0.5, 2.0, 2.0], rises=False) == 1.5
-
-
-@pytest.mark.parametrize(
-    ("result", "said"),
+    ("result", "error", "said"),
     [
-        (Result(initial=1.0, halfway=1.0), "no learning rate from .* lowers train/loss on one worker"),
-        (Result(error="the loss is nan"), "every trial of sequential training failed: the loss is nan"),
-        (Result(error="no such batch", is_refused=True), "failed: no such batch"),
+        (draw(1.0, 1.0), NothingLearns, "no learning rate from .* lowers train/loss"),
+        (Result(error="the loss is nan"), NothingLearns, "no learning rate from .* lowers train/loss"),
+        (Result(error="a bug", has_crashed=True), TrialsCrash, "have failed: a bug"),
     ],
 )
-def test_a_model_that_learns_nothing_gets_no_target(result, said):
-    with pytest.raises(UserError, match=said):
-        search(lambda _: result)
+def test_a_model_that_learns_nothing_gets_no_target(result, error, said):
+    with pytest.raises(error, match=said):
+        search(lambda *_: result)
+
+
+@pytest.mark.parametrize(
+    ("values", "steps", "ends"),
+    [
+        ((2, 0.4, 0.4, 0.4, 0.39), 300, True),
+        ((2, 0.4, 0.4, 0.4, 0.39), 100, False),
+        ((2, 1, 0.8, 0.5, 0.4), 300, False),
+    ],
+)
+def test_a_long_curve_ends_when_it_has_become_flat(values, steps, ends):
+    assert is_over(Trial("", (), 0, 10.0, "curve"), FALLING, draw(*values).curve, steps) == ends

@@ -15,12 +15,11 @@ from harness.commands.tune.ending import list_tuning_doubts, print_ending
 from harness.commands.tune.study import BestRow
 from harness.crossing import DECIDING_GROWTH
 from harness.records.record import Record
-from harness.runner.rates.running import try_setup
+from harness.runner.rates.running import run_trial
 from harness.settings.composing import composed
 from harness.target import Target
 from harness.terminal.console import Terminal
-from harness.tuning.learning_rate import RateSearch
-from harness.tuning.trials import BATCH, RATE, Result, driven
+from harness.tuning.trials import BATCH, RATE, Result, Trial
 
 ACCURATE = Target(None, "eval/accuracy", 0.84)
 
@@ -62,22 +61,19 @@ def test_a_crossing_counts_once_later_probes_have_decided_it(accuracies, steps):
 
 
 def test_a_trial_trains_on_until_its_crossing_is_decided(row):
-    whole = try_setup(row.setup, 0, 100.0)
-    cut = try_setup(row.setup, 0, 1.05 * whole.epochs)
+    whole = run_trial(row.setup, Trial("", (), 0, 100.0))
+    cut = run_trial(row.setup, Trial("", (), 0, 1.05 * whole.epochs))
     assert whole.spent_epochs >= DECIDING_GROWTH * whole.epochs and not whole.is_cut_short
     assert cut.epochs == whole.epochs and cut.is_cut_short
 
 
-def test_the_search_does_not_follow_a_rate_whose_trial_ended_while_it_touched_the_target():
-    def run(trial):
-        rate = dict(trial.settings)[RATE]
-        missed = Result(left=0.5, spent_epochs=trial.stop_epochs)
-        if rate > 1:
-            return replace(missed, epochs=0.9, is_cut_short=True) if trial.stop_epochs == 1 else missed
-        return replace(missed, epochs=2 / rate) if trial.stop_epochs >= 2 / rate else missed
-
-    best = driven(RateSearch("", ()).run(1.0, 1.0, is_near=False), lambda trials: [*map(run, trials)])
-    assert best.rate == 1 and best.epochs == pytest.approx(2)
+def test_a_trial_is_evaluated_only_from_its_first_epochs_on_and_ends_at_a_hurdle_that_it_misses(row):
+    whole = run_trial(row.setup, Trial("", (), 0, 100.0))
+    epochs, loss = whole.curve[len(whole.curve) // 2]
+    passing = run_trial(row.setup, Trial("", (), 0, 100.0, first_epochs=epochs, hurdle=(epochs, 1.01 * loss)))
+    assert passing.epochs == whole.epochs and passing.curve[1] == (epochs, loss)
+    behind = run_trial(row.setup, Trial("", (), 0, 100.0, first_epochs=epochs, hurdle=(epochs, 0.99 * loss)))
+    assert not behind.reached and behind.curve[-1] == (epochs, loss) and behind.samples < passing.samples
 
 
 @pytest.mark.parametrize("is_old", [False, True])

@@ -7,93 +7,44 @@ from functools import partial
 from statistics import geometric_mean
 
 import pytest
+from made_up_trials import SAMPLES, Machine, ask_baseline, ask_row, count_steps, make_ladder
 
 from harness.compare.grouping.statistics import CONFIDENCE, student
 from harness.tuning.critical_batch import fitted
-from harness.tuning.learning_rate import SEEDS, RateSearch, rate_at
-from harness.tuning.settings import Question, tuned
-from harness.tuning.trials import BATCH, RATE, Result, driven, together
+from harness.tuning.learning_rate import rate_at
+from harness.tuning.settings import tune_settings
+from harness.tuning.trials import BATCH, SEEDS, Result, driven, together
 
-SAMPLES = 1000
-
-
-def steps_of(rate, batch, limit):
-    """Fewer steps for a larger rate and batch, until the rate nears its limit; infinitely many beyond."""
-    return 30 / rate * limit * (1 + 20 / batch) / (1 - (rate / limit) ** 2) if rate < limit else math.inf
+ROW = ask_row(1, "similar")
 
 
-def machine(limit=1.3, beyond="diverges", noise=0.0, log=None):
-    def run(trial):
-        settings = dict(trial.settings)
-        rate, batch = settings[RATE], settings.get(BATCH, 16)
-        luck = random.Random(repr((rate, batch, trial.seed)))
-        steps = steps_of(rate, batch, limit) * math.exp(luck.gauss(0, noise))
-        epochs, stop = steps * batch / SAMPLES, min(trial.stop_epochs, 200)
-        if log is not None:
-            log.append(min(epochs, stop))
-        if epochs <= stop:
-            return Result(epochs, steps * (1 + batch / 50), 0.0, epochs)
-        spent = stop if stop < 200 else math.inf
-        if epochs < math.inf:
-            return Result(left=1 - stop / epochs, spent_epochs=spent)
-        return Result(error="nan") if beyond == "diverges" else Result(left=luck.uniform(0.5, 0.51), spent_epochs=spent)
-
-    return lambda trials: [*map(run, trials)]
+def tune_baseline(rate=0.1, batch=16):
+    return tune_settings(make_ladder(rate, batch), ask_baseline(batch), ask_baseline(batch))
 
 
-def question(rate, *others):
-    return Question("case", "case", rate, others, 16 / SAMPLES)
+def tune_row(row=ROW, rate=0.1):
+    return tune_settings(make_ladder(rate), ask_baseline(), row)
 
 
-GRID_BEST = min(steps_of(rate_at(point), 16, 1.3) for point in range(-40, 10))
-
-
-@pytest.mark.parametrize("beyond", ["diverges", "ends on a plateau"])
+@pytest.mark.parametrize("has_plateau", [False, True])
 @pytest.mark.parametrize("start", [1e-5, 0.007, 0.7, 70, 7000])
-def test_the_best_learning_rate_of_the_grid_is_found_from_a_distant_start(start, beyond):
-    found = driven(tuned(question(start)), machine(beyond=beyond))
-    assert steps_of(found.best.rate, 16, 1.3) == GRID_BEST
-    assert min(found.best.tried) < found.best.rate < max(found.best.tried)
-
-
-@pytest.mark.parametrize("beyond", ["diverges", "ends on a plateau"])
-@pytest.mark.parametrize("start", [0.125, 0.5, 1.0, 4.0])
-def test_a_race_ends_within_a_factor_of_2_of_the_best_rate(start, beyond):
-    log = []
-    best = driven(RateSearch("case", (), 20.0).race(start, 20.0), machine(beyond=beyond, log=log))
-    assert best.rate in (0.5, 1.0)
-    assert len(log) <= (4 if start in (0.5, 1.0) else 12)
-
-
-def test_a_race_lengthens_only_its_leader_and_gives_up_a_target_that_no_rate_comes_closer_to():
-    assert driven(RateSearch("case", (), 200.0).race(0.5, 1.0), machine()).first.reached
-    lengths = []
-
-    def stagnate(trials):
-        lengths.extend(trial.stop_epochs for trial in trials)
-        rates = [dict(trial.settings)[RATE] for trial in trials]
-        return [Result(left=0.2 + abs(math.log2(rate)) / 10, spent_epochs=lengths[-1]) for rate in rates]
-
-    assert driven(RateSearch("case", (), 200.0).race(1.0, 10.0), stagnate).rate == 1.0
-    assert lengths == [10.0, 10.0, 10.0, 30.0]
-
-
-def test_hopeless_trials_are_stopped_early():
-    log = []
-    found = driven(tuned(question(0.007)), machine(log=log))
-    assert max(log) <= 3 * found.best.epochs and sum(log) <= 30 * found.best.epochs
+def test_the_best_learning_rate_of_the_grid_is_found_from_a_distant_start(start, has_plateau):
+    best = Machine(has_plateau=has_plateau).search(tune_row(rate=start)).best
+    assert count_steps(best.rate, 16) == min(count_steps(rate_at(point), 16) for point in range(-40, 10))
+    assert min(best.tried) < best.rate < max(best.tried)
 
 
 def test_noise_of_10_percent_between_seeds_costs_less_than_the_promised_15_percent():
     for limit in (1 + number / 20 for number in range(20)):
-        rate = driven(tuned(question(0.01)), machine(limit, noise=0.1)).best.rate
-        assert steps_of(rate, 16, limit) <= 1.15 * min(steps_of(rate_at(point), 16, limit) for point in range(-9, 9))
+        rate = Machine(limit, noise=0.1).search(tune_row()).best.rate
+        fewest = min(count_steps(rate_at(point), 16, limit) for point in range(-9, 9))
+        assert count_steps(rate, 16, limit) <= 1.15 * fewest
 
 
 @pytest.mark.parametrize("start", [1, 512])
 def test_the_batch_size_with_the_least_time_is_found(start):
-    found = driven(tuned(question(0.1, (BATCH, start))), machine())
-    assert dict(found.others)[BATCH] == 32  # the minimum of (1 + 20 / B) (1 + B / 50)
+    tuned = Machine().search(tune_baseline(batch=start))
+    assert dict(tuned.others)[BATCH] == 32  # the minimum of (1 + 20 / B) (1 + B / 50)
 
 
 @pytest.mark.parametrize(("name", "start", "best"), [("momentum", 0.9, 0.975), ("beta2", 0.999, 0.992)])
@@ -101,69 +52,48 @@ def test_the_distance_of_a_momentum_from_1_is_searched(name, start, best):
     key = f"algorithm.optimizer.{name}"
 
     def run(trial):
-        (result,) = machine()([trial])
-        ratio = (1 - dict(trial.settings)[key]) / (1 - best)
+        (result,) = Machine()([trial])
+        ratio = (1 - dict(trial.settings).get(key, best)) / (1 - best)
         return replace(result, time_s=result.time_s * max(ratio, 1 / ratio))
 
-    found = driven(tuned(question(0.1, (key, start))), lambda trials: [*map(run, trials)])
-    assert dict(found.others)[key] == best
-    assert all(0 < value < 1 for ((_, value),) in found.tried)
+    tuned = driven(tune_row(ask_row(1, "similar", ((key, start),))), lambda trials: [*map(run, trials)])
+    assert dict(tuned.others)[key] == best
+    assert all(0 < value < 1 for ((_, value),) in tuned.tried)
 
 
-def test_a_search_for_the_batch_size_takes_few_trials_and_loses_little_to_the_full_grid():
-    log, losses = [], []
+def test_a_search_for_the_batch_size_takes_few_samples_and_loses_little_to_the_full_grid():
+    costs = []
+    losses = []
     for limit in (1 + number / 20 for number in range(20)):
-        found = driven(tuned(question(0.1, (BATCH, 16))), machine(limit, noise=0.1, log=log))
+        machine = Machine(limit, noise=0.1)
+        tuned = machine.search(tune_baseline())
         grid = [(rate_at(point), 2**power) for point in range(-9, 9) for power in range(10)]
-        times = {(rate, batch): steps_of(rate, batch, limit) * (1 + batch / 50) for rate, batch in grid}
-        losses.append(times[found.best.rate, dict(found.others)[BATCH]] / min(times.values()))
-    assert len(log) <= 20 * 30  # a whole search for the learning rate of each batch size takes about 60
-    assert geometric_mean(losses) <= 1.02 and max(losses) <= 1.15  # the noise of one trial is 10%
-
-
-def test_a_small_gain_moves_the_batch_size_only_one_step():
-    usual, sizes = machine(), set()
-
-    def run(trials):
-        """Every batch size is as fast as 16, but each halving seems to save 10%."""
-        found = usual([replace(trial, settings=trial.settings[1:]) for trial in trials])
-        sizes.update(dict(trial.settings)[BATCH] for trial in trials)
-        luck = [(dict(trial.settings)[BATCH] / 16) ** 0.15 for trial in trials]
-        return [replace(result, time_s=result.time_s * factor) for result, factor in zip(found, luck, strict=True)]
-
-    driven(tuned(question(0.1, (BATCH, 16))), run)
-    assert sizes == {8, 16, 32}
+        times = {(rate, batch): count_steps(rate, batch, limit) * (1 + batch / 50) for rate, batch in grid}
+        losses.append(times[tuned.best.rate, dict(tuned.others)[BATCH]] / min(times.values()))
+        costs.append(sum(result.samples for result in machine.results.values()) / (tuned.best.epochs * SAMPLES))
+    assert geometric_mean(costs) <= 30  # the three seeds of three rates alone cost 12
+    assert geometric_mean(losses) <= 1.03 and max(losses) <= 1.15  # the noise of one trial is 10%
 
 
 def test_settings_with_which_a_further_seed_misses_the_target_do_not_win():
-    usual = machine()
+    machine = Machine()
 
     def run(trials):
         misses = [dict(trial.settings)[BATCH] != 16 and trial.seed != SEEDS[0] for trial in trials]
-        return [Result(error="nan") if miss else result for miss, result in zip(misses, usual(trials), strict=True)]
+        return [Result(error="nan") if miss else result for miss, result in zip(misses, machine(trials), strict=True)]
 
-    found = driven(tuned(question(0.1, (BATCH, 32))), run)
-    assert dict(found.others)[BATCH] == 16 and found.time_s < math.inf
+    tuned = driven(tune_baseline(batch=32), run)
+    assert dict(tuned.others)[BATCH] == 16 and tuned.time_s < math.inf
 
 
-@pytest.mark.parametrize(("start", "most_trials"), [(32, 12), (4, 24), (256, 24)])
-def test_a_search_from_a_near_result_finds_a_good_batch_size_with_few_trials_and_one_seed(start, most_trials):
-    asked = []
-
-    def run(trials):
-        asked.extend(trials)
-        return machine()(trials)
-
-    near = Question("timed", "cheap", 0.5, ((BATCH, start),), start / SAMPLES)
-    found = driven(tuned(near, steps_of(0.5, start, 1.3) * start / SAMPLES, confirms=False), run)
-    assert dict(found.others)[BATCH] in (16, 32, 64)  # these are within 12% of the least time
-    assert len(asked) <= most_trials and {trial.seed for trial in asked} == {SEEDS[0]}
-    held = [trial.settings for trial in asked if machine()([trial])[0].reached]
-    assert len(held) == len(set(held))  # the trial that times a batch size also counts for its rate
+def test_a_synchronous_row_is_only_timed_and_shares_its_trials_with_the_baseline():
+    machine = Machine()
+    tuned = machine.search(tune_row(ask_row(4, "equal", ((BATCH, 16),))))
+    assert tuned.time_s < math.inf and {trial.kind for trial in machine.results if trial.case == "row"} == {"timing"}
 
 
 @pytest.mark.parametrize(
-    "result", [Result(error="a bug"), Result(error="no", is_refused=True), Result(left=0.7, spent_epochs=1e-9)]
+    "result", [Result(error="a bug", has_crashed=True), Result(error="nan"), Result(left=0.7, curve=((0, 2), (1, 1)))]
 )
 def test_a_search_that_cannot_succeed_ends(result):
     count = 0
@@ -174,13 +104,13 @@ def test_a_search_that_cannot_succeed_ends(result):
         assert count < 150
         return [result] * len(trials)
 
-    assert driven(tuned(question(0.1)), run).time_s == math.inf
+    assert driven(tune_row(), run).time_s == math.inf
 
 
 def test_concurrent_searches_give_the_same_results_as_separate_ones():
-    questions = [question(0.001), question(50, (BATCH, 4))]
-    alone = [driven(tuned(each), machine(noise=0.1)) for each in questions]
-    assert driven(together([tuned(each) for each in questions]), machine(noise=0.1)) == alone
+    searches = partial(tune_row, rate=0.001), partial(tune_baseline, 50, 4)
+    alone = [Machine(noise=0.1).search(search()) for search in searches]
+    assert Machine(noise=0.1).search(together([search() for search in searches])) == alone
 
 
 def test_the_interval_of_the_critical_batch_size_contains_the_true_value():

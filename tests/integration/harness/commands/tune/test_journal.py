@@ -23,7 +23,7 @@ TRIAL = Trial(Case(("algorithm=ddp",), None), ((RATE, 0.5),), seed=3, stop_epoch
         (Result(epochs=1.0, left=0.0, spent_epochs=1.5), [1.0, 4.0]),
         (Result(epochs=1.9, left=0.0, spent_epochs=2.0, is_cut_short=True), [1.0]),
         (Result(left=0.5, spent_epochs=2.0), [1.0]),
-        (Result(initial=2.0, halfway=1.0), []),
+        (Result(curve=((0.0, 2.0), (2.0, 1.0))), []),
     ],
 )
 def test_a_trial_answers_one_with_another_length_that_would_add_nothing(tmp_path, result, answered):
@@ -35,13 +35,13 @@ def test_a_trial_answers_one_with_another_length_that_would_add_nothing(tmp_path
 def test_the_finished_jobs_of_an_interrupted_launcher_run_once_and_are_no_runs(tmp_path, monkeypatch):
     seeds = []
 
-    def run_trial(trial):
+    def run_case(trial):
         seeds.append(trial.seed)
         if len(seeds) == 2:
             raise KeyboardInterrupt
         return Result(epochs=trial.seed)
 
-    monkeypatch.setattr(pool, "run_trial", run_trial)
+    monkeypatch.setattr(pool, "run_case", run_case)
     trials = [replace(TRIAL, seed=seed) for seed in (1, 2)]
     launch = partial(pool.launcher, ["hydra/launcher=basic", "hydra.job.chdir=false"], tmp_path / "jobs")
     with pytest.raises(KeyboardInterrupt):
@@ -64,7 +64,7 @@ def test_a_tuning_with_other_defaults_and_searches_resumes_without_a_new_trial(t
     entries = [json.loads(line) for line in (folder / TRIALS).read_text().splitlines()]
     for entry in entries:
         entry["case"]["overrides"] = [word for word in entry["case"]["overrides"] if word not in defaults]
-        if not (entry["case"]["folder"] or entry["case"]["steps"]):  # no search asks for these trials
+        if not (entry["case"]["folder"] or entry["kind"] == "timing"):  # no search asks for these trials
             entry["seed"] += 7
     (folder / TRIALS).write_text("".join(json.dumps(entry) + "\n" for entry in entries))
     beginning = json.loads((folder / "arguments.json").read_text())

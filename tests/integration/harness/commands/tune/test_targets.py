@@ -41,7 +41,7 @@ STUDY = ("--config-dir=study", "problem=steep", *MACHINE)
 RUN = (*STUDY, "algorithm=all_reduce", "hardware.num_workers=2", "baseline=tuned")
 DATA_OF_SEED = "+problem.dataset.part=${seed}"
 # The initial loss is about 400. The noise of labels and batches keeps the loss between 1 and 1.6 after a few steps.
-LEVEL = pytest.approx(2.25, abs=0.55)  # the rule gives 400 ** 0.1 * loss ** 0.9
+LEVEL = pytest.approx(2.4, abs=0.6)  # the rule gives 2.0 for a loss of 1, and 2.9 for one of 1.6
 
 pytestmark = pytest.mark.slow
 
@@ -89,7 +89,7 @@ def test_a_tuning_takes_a_target_that_its_report_its_commands_and_its_resume_kee
     assert set(twinclock.compare(tuning).to_dataframe()["target"]) == {entries[0]["target"]}
 
     again = run(folder, *shlex.split(entries[0]["command"])[2:], "hydra.run.dir=again")
-    assert "tuning the baseline" not in again and "no target was set" not in again
+    assert "the answer will take" not in again and "no target was set" not in again
     first = read_summary(entries[0]["runs"][0])
     for key in ("target/value", "speedup/time_to_target"):
         assert read_summary(folder / "again")[key] == pytest.approx(first[key], rel=1e-3)  # threads round differently
@@ -113,7 +113,7 @@ def test_a_run_with_a_tuned_baseline_resumes_with_its_target_under_a_longer_budg
     level = read_level(run(folder, *RUN, *checkpoints, *slow, "hydra.run.dir=out"))
     assert read_summary(folder / "out")["target/value"] == level == LEVEL
     (folder / "runs" / "index.jsonl").unlink()
-    assert "after 0.5 of 1 epochs" in run(folder, "resume=out", "budget.epochs=6")
+    assert "within 0.5 epochs" in run(folder, "resume=out", "budget.epochs=6")
     summary = read_summary(folder / "out")
     assert summary["target/value"] == level and summary["speedup/time_to_target"] < 1
 
@@ -123,14 +123,14 @@ def test_the_jobs_of_a_sweep_share_one_target_although_a_metric_appends_to_a_fil
     run(folder, "-m", *RUN, *jobs, "+problem.metrics.error={_target_:steep_rows.log_error,_partial_:true}")
     levels = [read_summary(path.parent)["target/value"] for path in folder.glob("out/*/summary.json")]
     assert len(levels) == 4 and len(set(levels)) == 1
-    assert len(list(folder.glob("out/target-*.json"))) == 1  # so the seeds need not begin with the same budget
+    assert len(list(folder.glob("out/searched/*/target.json"))) == 1  # so the seeds need not begin with the same budget
 
 
 @pytest.mark.slow
 def test_a_damaged_file_of_a_sweeps_target_is_named_and_can_be_deleted(folder):
     jobs = "-m", *RUN, "hydra.sweep.dir=out", "hydra.sweeper.n_jobs=1"
     run(folder, *jobs)
-    (file,) = folder.glob("out/target-*.json")
+    (file,) = folder.glob("out/searched/*/target.json")
     file.write_text("")
     done = command(*jobs, "seed=0,1", "resume=out", cwd=folder)
     assert done.returncode == 1 and file.name in done.stdout.replace("\n", "") and "Traceback" not in done.stderr

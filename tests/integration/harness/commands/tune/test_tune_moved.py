@@ -38,7 +38,7 @@ def test_a_stored_trial_is_found_by_its_fields(tmp_path, lacking):
     (tmp_path / TRIALS).write_text(json.dumps(LINE_OF_2AC14E8B | {"case": case}) + "\n")
     journal = Journal(tmp_path)
     assert journal.get(TRIAL) == Result(left=0.25, spent_epochs=2.0)
-    for other in ({"steps": 5}, {"folder": "/tuning/runs"}, {"overrides": ("algorithm=fsdp",)}):
+    for other in ({"folder": "/tuning/runs"}, {"overrides": ("algorithm=fsdp",)}):
         assert journal.get(replace(TRIAL, case=replace(TRIAL.case, **other))) is None
 
 

@@ -13,10 +13,10 @@ from harness.compare.reading.settings import settings
 from harness.errors import UserError
 from harness.records.manifest import manifest
 from harness.records.record import Record
-from harness.runner.rates.running import MOST_EPOCHS, stop_at_target
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup
 from harness.runner.identity import describe_run
+from harness.runner.rates.running import MOST_EPOCHS, stop_at_target
 from harness.runner.run import run_config
 from harness.settings.composing import composed
 from harness.settings.defaults import Defaults

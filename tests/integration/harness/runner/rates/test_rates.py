@@ -8,15 +8,11 @@ from commands import command, module
 from composed import setup, unchecked
 
 from harness.records.baselines import read_baselines
-from harness.runner.baselines import size
 from harness.runner.baselines.setups import make_baseline
-from harness.runner.rates import trials
-from harness.runner.rates.search import BRIEF_TRIALS, RunSearch
-from harness.target import Target
+from harness.runner.rates import price, search, trials
+from harness.runner.rates.questions import pose_row_question
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
-from harness.tuning.level import find_best_learning
-from harness.tuning.trials import Result, driven
 
 CODE = """
 import torch
@@ -84,7 +80,11 @@ def read_baseline_name(folder):
 
 
 def list_searches(study):
-    return {file: file.stat().st_mtime_ns for file in study.glob("runs/searches/*/search.json")}
+    return [
+        json.loads(line)
+        for file in study.glob("runs/searches/*/trials.jsonl")
+        for line in file.read_text().splitlines()
+    ]
 
 
 def test_a_run_finds_its_rate_and_target_and_other_seeds_and_machines_search_nothing(study):
@@ -98,7 +98,8 @@ def test_a_run_finds_its_rate_and_target_and_other_seeds_and_machines_search_not
     assert f"learning_rate={manifest['searched']['baseline_rate']:g}" in read_baseline_name(study / "first")
 
     searches = list_searches(study)
-    train(study, "algorithm=all_reduce hardware=sim_wan hardware.num_workers=4 seed=1 hydra.run.dir=second")
+    other = "hardware=sim_wan hardware/compute=fixed seed=1 budget.until_target=true"
+    train(study, f"algorithm=all_reduce {other} hardware.num_workers=4 hydra.run.dir=second")
     assert list_searches(study) == searches
     assert get_rate(study / "second") == rate
     assert read(study / "second")[1]["target/value"] == summary["target/value"]
@@ -106,11 +107,12 @@ def test_a_run_finds_its_rate_and_target_and_other_seeds_and_machines_search_not
 
 @pytest.mark.slow
 def test_a_twin_that_searches_by_itself_gets_the_rate_of_its_real_run(study):
-    train(study, "algorithm=parameter_server hardware=cpu hardware.num_workers=2 baseline=none hydra.run.dir=real")
+    row = "algorithm=parameter_server algorithm.batch_size=32"
+    train(study, f"{row} hardware=cpu hardware.num_workers=2 baseline=none hydra.run.dir=real")
     shutil.rmtree(study / "runs")
     target = read(study / "real")[1]["target/value"]  # as the printed command of the twin has it
     twin = f"hardware=sim_cpu hardware.num_workers=2 baseline=none target.loss={target} hydra.run.dir=twin"
-    train(study, f"algorithm=parameter_server {twin}")
+    train(study, f"{row} {twin}")
     assert read(study / "twin")[0]["pair_id"] == read(study / "real")[0]["pair_id"]
 
 
@@ -155,8 +157,9 @@ def test_a_default_budget_grows_for_many_workers_and_a_typed_one_stays(study):
     many = f"algorithm=all_reduce {CLUSTER} hardware.num_workers=16 algorithm/schedule=cosine baseline=none"
     train(study, f"{many} hydra.run.dir=default")
     train(study, f"{many} budget.epochs=10 hydra.run.dir=typed")
-    default, typed = read(study / "default")[1], read(study / "typed")[1]
-    assert default["target/reached"] and default["progress/epoch"] > typed["progress/epoch"] == 10
+    manifest, default = read(study / "default")
+    assert default["target/reached"] and manifest["config"]["budget"]["epochs"] > 10
+    assert read(study / "typed")[1]["progress/epoch"] == 10
 
 
 @pytest.mark.slow
@@ -230,11 +233,6 @@ def test_a_run_on_the_default_problem_ends_at_its_target_only_if_it_can(setting)
     assert run.choices["problem"] == "mnist1d" and not run.settings.budget.until_target
 
 
-def test_a_scheduler_with_its_own_rate_leaves_the_rate_near_its_first_guess():
-    search = find_best_learning("", Target(None), 0.1, 10.0)
-    assert driven(search, lambda trials: [Result(initial=2.0, halfway=1.0)] * len(trials)).rate == 0.0625
-
-
 @pytest.mark.parametrize("smaller", ["timed_as=transformer_8b", "problem.minibatch_size=1"])
 def test_a_built_in_rate_is_scaled_from_the_batch_that_it_was_measured_for(smaller):
     run = unchecked("problem=mnist1d", "algorithm=fsdp", "hardware=sim_dgx", "hardware.num_workers=16", smaller)
@@ -289,47 +287,60 @@ def test_a_baseline_has_the_optimizer_of_its_run(build):
     assert make_baseline(run).algorithm.optimizer == run.algorithm.optimizer
 
 
+@pytest.mark.parametrize(
+    ("settings", "is_open"),
+    [
+        ("algorithm=ddp", True),
+        ("algorithm=hogwild", True),
+        ("algorithm=ddp algorithm.batch_size=32", False),
+        ("algorithm=hogwild problem.minibatch_size=32", False),
+        ("algorithm=ddp algorithm.learning_rate=0.1", False),
+        ("algorithm=ddp budget.steps=100", False),
+    ],
+)
+def test_only_a_batch_that_nobody_gave_is_searched(build, settings, is_open):
+    assert ("algorithm.batch_size" in build(f"{settings} hardware=sim_cpu").open_settings) == is_open
+
+
+@pytest.mark.parametrize(
+    ("settings", "kinship"),
+    [
+        *((f"algorithm={name}", "equal") for name in ("ddp", "all_reduce", "zero1", "fsdp")),
+        ("algorithm=local_sgd", "similar"),
+        ("algorithm=all_reduce algorithm/compression=top_k", "similar"),
+        ("algorithm=all_reduce algorithm/combining=median", "similar"),
+        ("algorithm=all_reduce algorithm.linear_scaling=true", "similar"),
+        ("algorithm=all_reduce data=by_label", "similar"),
+    ],
+)
+def test_only_a_run_that_computes_what_one_worker_does_takes_the_rate_of_its_rung(build, settings, kinship):
+    run = build(f"{settings} hardware=sim_ethernet hardware.num_workers=3")
+    assert pose_row_question(run, make_baseline(run), "", "").kinship == kinship
+
+
 def test_a_rate_that_no_machine_can_try_is_not_called_searched(build, monkeypatch):
-    monkeypatch.setattr(trials.Trials, "_machines", [])  # as for a large model under torchrun
+    monkeypatch.setattr(trials, "_list_machines", lambda setup: [])  # as for a large model under torchrun
     run = build(f"algorithm=all_reduce {CLUSTER} hardware.num_workers=2 weights.large_bytes=1")
-    with pytest.raises(trials.SearchFailed, match="torchrun"):
-        RunSearch(run, Progress(Terminal())).find_rates(run.settings.target)
+    with pytest.raises(trials.NoMachine, match="torchrun"):
+        search.try_briefly(search.open_trials(run, Progress(Terminal()), 1), run)
 
 
-def test_a_first_step_that_compiles_does_not_make_a_model_slow(build, monkeypatch):
-    paced = []
-
-    def report_first_step(setup, seed, stop_epochs, watch):
-        for samples in (setup.step_samples, 3 * setup.step_samples):
-            watch(samples)
-        return Result(initial=2.0, halfway=1.0)
-
-    monkeypatch.setattr(trials, "try_setup", report_first_step)
-    monkeypatch.setattr(size.PaceWatcher, "__call__", lambda pace, samples: paced.append(samples))
-    RunSearch(build(f"algorithm=all_reduce {CLUSTER} hardware.num_workers=2"), Progress(Terminal())).find_learning()
-    assert set(paced) == {3 * 32}
-
-
+@pytest.mark.slow(except_for=["slow"])
 @pytest.mark.parametrize("kind", ["large", "slow"])
 def test_a_large_or_slow_model_gets_only_a_few_short_trials(build, monkeypatch, kind):
     lengths = []
-    try_setup = trials.try_setup
+    run_trial = trials.run_trial
 
-    def give_up(pace, samples):
-        raise size.TooLong(total_s=1000.0, samples_per_s=1.0)
+    def count_trial(setup, trial, watch):
+        lengths.append(trial.stop_epochs)
+        return run_trial(setup, trial, watch)
 
-    def count_trial(setup, seed, stop_epochs, watch):
-        result = try_setup(setup, seed, stop_epochs, watch)
-        lengths.append(stop_epochs)
-        return result
-
-    monkeypatch.setattr(trials, "try_setup", count_trial)
+    monkeypatch.setattr(trials, "run_trial", count_trial)
     if kind == "slow":
-        monkeypatch.setattr(size.PaceWatcher, "__call__", give_up)
+        monkeypatch.setattr(price, "SLOW_CPU_FLOPS", 1e5)  # the budget has 4e5
     large = "weights.large_bytes=1" if kind == "large" else ""
     run = build(f"algorithm=all_reduce {CLUSTER} hardware.num_workers=2 algorithm/schedule=cosine {large}")
-    search = RunSearch(run, Progress(Terminal()))
-    assert search.find_learning() is None
-    found = search.find_rates(run.settings.target)
-    assert found.is_brief and found.rate > 0.5
-    assert len(lengths) <= 2 * BRIEF_TRIALS and max(lengths) <= run.epochs / 4
+    assert price.is_slow(run, run.epochs)
+    rates = search.try_briefly(search.open_trials(run, Progress(Terminal()), 1), run)
+    assert rates.is_brief and rates.rate >= 0.5
+    assert len(lengths) <= 2 * search.BRIEF_TRIALS and max(lengths) <= run.epochs / 4
