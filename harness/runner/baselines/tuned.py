@@ -28,6 +28,7 @@ from harness.runner.rates.running import (
     why_not_tunable,
 )
 from harness.runner.rates.search import open_trials
+from harness.runner.rates.trials import load_own_data
 from harness.runner.scaling import Scaling
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
@@ -107,6 +108,7 @@ def _enlarge_budget(setup: Setup) -> Setup:
 
 def _tune_baseline(setup: Setup, progress: Progress) -> Tuned:
     """Climb the ladder of a run's baseline as a tuning does. It shares the trials of the run's own search."""
+    setup = load_own_data(setup)
     trials = open_trials(setup, progress, num_rows=TUNING_ROWS)
     baseline = make_matching_baseline(setup)
     question = pose_baseline_question(baseline, trials.add_timed_case(baseline), trials.add_case(baseline))

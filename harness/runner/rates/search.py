@@ -140,7 +140,7 @@ def _find_open_row(trials: Trials, ladder: Ladder, run: Setup, row: Question, ba
     """Return the rate of a run at the batch that suits its baseline's, or at the first lower one that serves it."""
     batch = choose_row_batch(row, baseline_batch)
     while batch > row.batch:
-        if _accepts_batch(replace(run, problem=trials.problem), batch):
+        if _accepts_batch(run, batch):
             rung = trials.run(ladder.find_row(row, ((BATCH, batch),)), ladder.start.target)
             if rung.best.epochs <= ladder.most_epochs / 2:
                 return rung

@@ -37,7 +37,7 @@ from harness.runner.rates.taken_target import (
     read_learning,
     set_target,
 )
-from harness.runner.rates.trials import NoMachine, Trials
+from harness.runner.rates.trials import NoMachine, Trials, load_own_data
 from harness.runner.setup import Setup
 from harness.settings.arguments import read_setting_key
 from harness.settings.defaults import REPLACES
@@ -63,9 +63,9 @@ def settle_search_(
         setup = setup.without_rate_trials()
     searches_rate = setup.needs_rate_trials and not resumes
     if searches_rate or _needs_tuned_target(setup):
-        checked = setup
+        checked = load_own_data(setup)
         try:
-            setup = _apply_answer_(config, setup, *_find_answer(config, setup, progress, searches_rate))
+            setup = _apply_answer_(config, setup, *_find_answer(config, checked, progress, searches_rate))
         except (NoMachine, TrialsCrash) as failure:  # the run reports a fault of its own, and the next command searches
             if setup.rate_source == "search" or isinstance(failure, TrialsCrash):
                 progress.say(f"note: {RATE}={setup.algorithm.learning_rate:g} stays, since {failure}")
@@ -73,7 +73,8 @@ def settle_search_(
         if searches_rate and setup.found_rates is not None and (line := _describe_rates(setup, setup.found_rates)):
             progress.say(f"note: {line}")
         if _has_other_notes(setup, checked):
-            notes = _renew_notes(setup, notes)
+            test_target = {"has_test_target": setup.problem.has_test_target}
+            notes = _renew_notes(replace(setup, problem=checked.problem.with_findings(test_target)), notes)
     if not resumes:
         check_early_end(setup.without_rate_trials(), obstacle="")  # a search may have taken no target to end at
     return setup, [*notes, *list_target_notes(setup)]

@@ -29,6 +29,7 @@ from harness.environment.json_lines import append_line, read_lines
 from harness.environment.whole_files import explain_unwritable
 from harness.environment.working_directory import project_folder
 from harness.errors import UserError
+from harness.problems.dry_runs import get_dry_run_results
 from harness.records import stored_calibration
 from harness.records.canonical import digest, to_json
 from harness.records.manifest import host
@@ -62,20 +63,28 @@ class NoMachine(Exception):
     """Ends a search whose trials no machine can run."""
 
 
+def load_own_data(setup: Setup) -> Setup:
+    """Return a setup for a search. If reading a sample may change the dataset, the search loads one of its own."""
+    problem = setup.problem
+    if not problem.may_augment:
+        return setup
+    dry_runs = {"_dry_runs": dict(get_dry_run_results(problem))}  # nor does it spare the run any later read
+    return replace(setup, problem=problem.without_data().with_findings(dry_runs))
+
+
 class Trials:
     """The trials of one checked run, of its baseline, and of other runs on its problem.
 
     Args:
+        setup: a result of `load_own_data`. All other setups that the methods get have its problem too.
         trial_samples, other_samples: the estimated samples of the trials, and those of the runs that follow them.
 
     Attributes:
-        problem: the problem of all trials. A dataset may have state, so they leave the run's own untouched.
-        inputs: what they read.
+        inputs: what the trials read.
     """
 
     def __init__(self, setup: Setup, progress: Progress, trial_samples: float, other_samples: float = 0.0) -> None:
-        self.problem = setup.problem.without_data() if setup.problem.may_augment else setup.problem
-        self.inputs = SearchInputs(replace(setup, problem=self.problem))
+        self.inputs = SearchInputs(setup)
         self._progress = progress
         self._expected_samples = price.round_samples(trial_samples)
         self._other_samples = other_samples
@@ -101,7 +110,7 @@ class Trials:
 
     def add_case(self, setup: Setup) -> str:
         """Return the case of the trials that count the epochs of a setup. Equal trainings have equal cases."""
-        setup = _drop_events(replace(setup, problem=self.problem))
+        setup = _drop_events(setup)
         machine = setup if runs_kernel(setup) else move_to_simulation(setup, CLUSTER)
         case = _identify_training(machine)
         self._cases.setdefault(case, setup)
@@ -109,7 +118,7 @@ class Trials:
 
     def add_timed_case(self, baseline: Setup) -> str:
         """Return the case of a baseline's timings. A twin has those of its real run, so that both take one batch."""
-        setup = _drop_events(replace(baseline, problem=self.problem))
+        setup = _drop_events(baseline)
         if is_twin(setup.calibration) and not stored_calibration.is_named():
             setup = replace(setup, hardware=twins.real(1, "auto"), scaling=Scaling(), calibration={})
         if setup.hardware.kind == "real" and not setup.hardware.has_gpus:
@@ -206,14 +215,12 @@ def _try_trial(machine: Setup, trial: Trial, target: Target, watch: Callable[[in
 
 def _list_machines(setup: Setup) -> list[Setup]:
     """Return the setup on each machine that may run its trials."""
-    is_quicker_on_gpu = (
-        price.uses_gpu(setup) and price.count_budget_flops(setup, count_budget_epochs(setup)) > price.GPU_FLOPS
-    )
-    needs_own = setup.problem.is_large or is_quicker_on_gpu or runs_kernel(setup)
-    machines = [] if needs_own and not setup.hardware.joins_world else _check_simulation(setup)
-    if (price.uses_gpu(setup) or not machines) and not setup.hardware.joins_world:  # its ranks run only one program
-        machines.append(setup)
-    return [] if setup.problem.is_large and setup.hardware.joins_world else machines
+    if setup.hardware.joins_world:  # a launcher's ranks run only one program
+        return [] if setup.problem.is_large else _check_simulation(setup)
+    uses_gpu = price.uses_gpu(setup)
+    needs_gpu = uses_gpu and price.count_budget_flops(setup, count_budget_epochs(setup)) > price.GPU_FLOPS
+    machines = [] if setup.problem.is_large or needs_gpu or runs_kernel(setup) else _check_simulation(setup)
+    return [*machines, setup] if uses_gpu or not machines else machines
 
 
 def _check_simulation(setup: Setup) -> list[Setup]:

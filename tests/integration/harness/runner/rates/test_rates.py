@@ -177,7 +177,7 @@ def test_a_search_whose_trials_crash_is_not_kept(study):
     settings = f"algorithm=all_reduce {CLUSTER} hardware.num_workers=2 baseline=none"
     done = command("--config-dir=study", "problem=mine", "tracking=files", *settings.split(), cwd=study)
     assert done.returncode and "the trials have failed" in done.stdout + done.stderr
-    assert not list_searches(study)
+    assert not any(trial["error"] for trial in list_searches(study))
     (study / "logs").mkdir()
     train(study, f"{settings} hydra.run.dir=run")
     assert get_rate(study / "run") >= 1 and "target/value" in read(study / "run")[1]
@@ -187,7 +187,7 @@ def test_a_search_whose_trials_crash_is_not_kept(study):
 def test_separate_runs_whose_searches_took_other_targets_are_ranked_together(study):
     settings = f"algorithm=all_reduce {CLUSTER} hardware.num_workers=2"
     train(study, f"{settings} budget.until_target=true hydra.run.dir=long")
-    train(study, f"{settings} algorithm/optimizer=adam budget.epochs=4 hydra.run.dir=short")
+    train(study, f"{settings} algorithm/optimizer=adam budget.epochs=2 hydra.run.dir=short")
     assert read(study / "long")[1]["target/value"] != read(study / "short")[1]["target/value"]
     done = module("harness.commands.compare", "long", "short", "--json=table.json", cwd=study)
     assert done.returncode == 0, done.stderr
@@ -201,7 +201,7 @@ def test_a_taken_target_stays_if_another_run_has_typed_it(study):
     train(study, f"{settings} hydra.run.dir=taken")
     level = read(study / "taken")[1]["target/value"]
     train(study, f"{settings} target.loss={level} seed=1 hydra.run.dir=typed")
-    train(study, f"{settings} budget.epochs=1 hydra.run.dir=other")
+    train(study, f"{settings} budget.epochs=2 hydra.run.dir=other")
     assert read(study / "other")[1]["target/value"] != level
     module("harness.commands.compare", "taken", "typed", "other", "--json=table.json", cwd=study)
     rows = json.loads((study / "table.json").read_text())

@@ -137,7 +137,7 @@ def test_a_budget_of_two_steps_searches_nothing(study):
 
 def test_a_resumed_sweep_searches_again_after_a_change_of_the_data_that_no_file_shows(study):
     sweep = "algorithm=ddp algorithm.batch_size=32 hardware.num_workers=1 baseline=none hydra.sweep.dir=out"
-    train(study, sweep, "-m", env={"SCALE": "100"})
+    train(study, sweep, "-m", SCALE="100")
     train(study, f"{sweep} seed=0,1 resume=out", "-m")
     manifests = sorted(
         (read(file.parent, "manifest") for file in study.glob("out/*/summary.json")),
