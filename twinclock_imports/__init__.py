@@ -18,7 +18,7 @@ prefix such as `twinclock.`, every module would have two names for good, and too
 import os
 import sys
 
-VERSION = "0.26.0"  # pyproject.toml reads it. An editable install's metadata keep the version that was installed
+VERSION = "0.27.0"  # pyproject.toml reads it. An editable install's metadata keep the version that was installed
 PACKAGES = ("algorithms", "experiments", "hardware", "harness")
 HOME = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))  # site-packages, or a clone of the repository
 _IN_WHEEL = os.path.join(HOME, "twinclock_source")

@@ -18,6 +18,6 @@ epoch_samples: null  # the samples of a stream that count as an epoch; null for 
 seed: 0  # seed of that subset, and of the global generators while a dataset is made or a stream is read
 dtype: float32  # dtype of the model and of floating-point data; or bfloat16, float64
 learning_rate: 0.01  # learning rate for algorithms that take one sample at a time
-minibatch_size: 32  # samples per worker and step
+minibatch_size: 32  # samples per worker and step; unless you set it or a rate, a search may raise it
 minibatch_learning_rate: 0.1  # learning rate for batches of minibatch_size; unless you set it, a search starts here
 target_loss: null  # the train/loss to reach; null for none

@@ -4,7 +4,8 @@
 
 The models are in `own_models/`, and come without a learning rate, a batch size or a target. The *sweep* trains one of
 them by `ddp` and `local_sgd` on 4 and 16 workers of `sim_ethernet`. Every part but `row_trials` needs that sweep.
-Each command runs one job at a time, and starts without kept searches or baselines.
+Each command runs one job at a time, and starts without kept searches or baselines. The README's model is measured only
+if it is named, as `readme`.
 
 `flattery` is the speedup that the sweep reports for its fastest row, divided by that row's speedup over one worker with
 the best batch and rate of a grid. This equals the baseline's virtual time to the target, divided by the grid's best
@@ -55,7 +56,8 @@ from harness.crossing import find_crossing
 from harness.problems.evaluation.classes import subset
 
 STUDY = Path(__file__).with_name("own_models")
-MODELS = {"textures": "momentum", "phrases": "adamw", "prices": "sgd", "signals": "adamw", "ratings": "momentum"}
+USUAL_MODELS = {"textures": "momentum", "phrases": "adamw", "prices": "sgd", "signals": "adamw", "ratings": "momentum"}
+MODELS = USUAL_MODELS | {"readme": "adamw"}  # each with its optimizer
 OPTIMIZERS: dict[str, Callable[..., torch.optim.Optimizer]] = {  # with the settings of conf/algorithm/optimizer
     "sgd": torch.optim.SGD,
     "momentum": partial(torch.optim.SGD, momentum=0.9),
@@ -366,13 +368,13 @@ def round_figures(figures: Mapping[str, Any]) -> dict[str, Any]:
 def main() -> None:
     """Print the figures of the models that are named, or of all."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("models", nargs="*", choices=list(MODELS), help="the models to measure (default: all)")
+    parser.add_argument("models", nargs="*", choices=list(MODELS), help="the models to measure (default: five)")
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS, help="the parts to run (default: all)")
     options = parser.parse_args()
     sys.path.append(str(STUDY))  # the YAML files name `my_models`
     torch.set_num_threads(1)
     by_model = {}
-    for name in options.models or MODELS:
+    for name in options.models or USUAL_MODELS:
         with TemporaryDirectory(prefix="twinclock-") as folder:
             by_model[name] = measure_model(name, options.parts, Path(folder))
         print(json.dumps({name: round_figures(by_model[name])}), file=sys.stderr)

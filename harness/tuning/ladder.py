@@ -22,6 +22,7 @@ from harness.tuning.level import Start, find_rough_rate
 from harness.tuning.trials import BATCH, EPOCHS, RATE, SEEDS, TIMED_RATE, Result, Search, Settings, Trial, run_one
 
 ROOM = 2.0  # a trial may take this multiple of the epochs that a similar one suggests
+MARGIN = 1.5  # a larger batch is taken only if the budget has this multiple of the epochs that it needs
 LEAST_GROWTH = 1.15  # twice the batch is expected to need at least this multiple of the samples
 LUCK = 0.9  # or else this fraction of the factor by which the samples have grown on the last rung
 SCHEDULE_FRAC = 0.75  # if the search chooses the length of a schedule, the target must lie within this part of it
@@ -93,11 +94,12 @@ class Ladder:
 
     Args:
         start: the first rung, with the target.
-        most_epochs: the length of the longest trial.
+        first_epochs, most_epochs: the length of the longest trial on the first rung, and of any other.
         rate, curve: the rough rate and its trial, if taking the target has found them already.
     """
 
     start: Start
+    first_epochs: float = math.inf
     most_epochs: float = math.inf
     rate: float | None = None
     curve: Result | None = None
@@ -116,7 +118,7 @@ class Ladder:
             opening = race.open(rate, start.epochs, start.short_epochs / 4)
             return race.run(opening, result=known if race.others == start.others else None)
 
-        return (yield from self._fit_schedule(start.case, start.others, run))
+        return (yield from self._fit_schedule(start.case, start.others, run, self.first_epochs))
 
     def find_rung(self, batch: float) -> Search[Rung]:
         """Return the rung that is nearest to a global batch, or the last one before it that reaches the target."""
@@ -135,23 +137,27 @@ class Ladder:
             return rung
         best_s = rung.best.epochs * (yield from time_steps(timed_case, ((BATCH, rung.batch),))).epoch_s
         growth = LEAST_GROWTH
-        while rung.has_arrived and 2 * rung.batch <= most_batch:
+        while rung.has_arrived and best_s < math.inf and 2 * rung.batch <= most_batch:
             epoch_s = (yield from time_steps(timed_case, ((BATCH, 2 * rung.batch),))).epoch_s
             if growth * rung.best.epochs * epoch_s >= best_s:  # the next rung cannot win, or does not fit
                 break
             below = rung
             rung = yield from self._step(below, 2)
             growth = max(LEAST_GROWTH, LUCK * rung.best.epochs / below.best.epochs)
-            if rung.best.epochs * epoch_s < best_s:
+            if rung.best.epochs * epoch_s < best_s and self.has_margin(rung):
                 best = rung
                 best_s = rung.best.epochs * epoch_s
         return best
+
+    def has_margin(self, rung: Rung) -> bool:
+        """Return whether a rung reaches the target so early in the budget that another seed will reach it too."""
+        return rung.has_arrived and MARGIN * rung.best.epochs <= self.most_epochs
 
     def find_row(self, row: Question, others: Settings) -> Search[Rung]:
         """Return the best rate of a run with some settings. Its `others` also have the length of its schedule."""
         if row.kinship == "foreign":
             start = Start(row.cheap_case, others, self.start.target, row.rate, row.epochs, row.step_epochs)
-            return (yield from Ladder(start, self.most_epochs).find_first_rung())
+            return (yield from Ladder(start, self.most_epochs, self.most_epochs).find_first_rung())
         batch = dict(others).get(BATCH, row.batch)
         rung = yield from self.find_rung(batch * row.averaged_batches)
         others += tuple(setting for setting in rung.others if setting[0] == EPOCHS)
@@ -173,7 +179,7 @@ class Ladder:
             epochs, value = race.find_hurdle(near.best.first)
             return race.run(race.open(rate, room * near.best.epochs, 0.75 * epochs, (room * epochs, value)), rival)
 
-        return (yield from self._fit_schedule(case, others, run))
+        return (yield from self._fit_schedule(case, others, run, self.most_epochs))
 
     def _step(self, rung: Rung, growth: float) -> Search[Rung]:
         """Return the rung with twice or half the batch of another."""
@@ -183,17 +189,19 @@ class Ladder:
         following = yield from self.race_near(self.start.case, others, rate, rung, growth, rival)
         return replace(following, has_risen=following.best.rate > rung.best.rate)
 
-    def _fit_schedule(self, case: Hashable, others: Settings, run: Callable[[Race], Search[BestRate]]) -> Search[Rung]:
+    def _fit_schedule(
+        self, case: Hashable, others: Settings, run: Callable[[Race], Search[BestRate]], most_epochs: float
+    ) -> Search[Rung]:
         """Run a race. If the search chooses the length of the schedule, that doubles until a rate arrives in time."""
         values = dict(others)
         if EPOCHS not in values:
-            return Rung(others, (yield from run(Race(case, others, self.start.target, self.most_epochs))))
+            return Rung(others, (yield from run(Race(case, others, self.start.target, most_epochs))))
         rungs = []
         for _ in range(LONGER_SCHEDULES + 1):
             race = Race(case, tuple(values.items()), self.start.target, SCHEDULE_FRAC * values[EPOCHS])
             rungs.append(Rung(race.others, (yield from run(race))))
             values[EPOCHS] *= 2
-            if rungs[-1].has_arrived or values[EPOCHS] > self.most_epochs:
+            if rungs[-1].has_arrived or values[EPOCHS] > most_epochs:
                 break
         return rungs[-1] if rungs[-1].has_arrived else rungs[0]
 
@@ -211,6 +219,6 @@ def choose_row_batch(row: Question, baseline_batch: int) -> int:
     return max(row.batch, baseline_batch // 2**halvings)
 
 
-def time_steps(case: Hashable, others: Settings, epochs: float = 0.0) -> Search[Result]:
-    """Time a case on its hardware, for a few steps or for some epochs."""
-    return run_one(Trial(case, (*others, (RATE, TIMED_RATE)), SEEDS[0], epochs, "timing"))
+def time_steps(case: Hashable, others: Settings) -> Search[Result]:
+    """Time a case on its hardware, for a few steps."""
+    return run_one(Trial(case, (*others, (RATE, TIMED_RATE)), SEEDS[0], 0.0, "timing"))

@@ -145,7 +145,7 @@ class Race:
                 longer = self.open(rate_at(leader), UNLUCKY * best.spent_epochs, best.epochs / 2)
                 results[leader] = replace((yield from run_one(longer)), is_cut_short=False)
                 continue
-            if len(results) > 2 and all(result.has_crashed for result in results.values()):
+            if len(results) > 2 and all(result.has_crashed or result.is_refused for result in results.values()):
                 return
             if best.reached:
                 rivals = [leader - DOUBLE, leader + DOUBLE] if rival is None else [point_of(rival)]

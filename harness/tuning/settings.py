@@ -11,9 +11,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
 from harness.tuning.ladder import Ladder, Question, choose_row_batch, time_steps
-from harness.tuning.learning_rate import BestRate, Race
+from harness.tuning.learning_rate import UNLUCKY, BestRate, Race
 from harness.tuning.level import NothingLearns
-from harness.tuning.trials import BATCH, RATE, Result, Search, Settings
+from harness.tuning.trials import BATCH, RATE, Result, Search, Settings, run_one
 
 BETTER = 0.98  # another value wins only if it takes less than this fraction of the best time
 CLEARLY = 0.85  # a setting moves further only after a step to less than this fraction, since seeds vary by 10%
@@ -48,9 +48,12 @@ def tune_settings(ladder: Ladder, baseline: Question, row: Question) -> Search[T
     def try_values(others: Settings) -> Search[Tuned]:
         best = (yield from ladder.find_row(row, others)).best
         timed = best.first
-        if timed.reached and (row.case != row.cheap_case or row.kinship == "equal"):  # the race ran on another case
+        if timed.reached and row.kinship == "equal":  # all its steps take equally long
             timed = yield from time_steps(row.case, others)
-        if timed.error:
+        elif timed.reached and row.case != row.cheap_case:
+            race = Race(row.case, others, ladder.start.target)
+            timed = yield from run_one(race.open(best.rate, UNLUCKY * best.epochs, best.epochs / 2))
+        if not timed.reached:
             best = replace(best, epochs=math.inf, first=timed)
         return Tuned(others, best, timed.epoch_s * best.epochs)
 

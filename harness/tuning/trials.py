@@ -22,7 +22,7 @@ class Trial:
         case: identifies everything about the run except the other fields here.
         stop_epochs: the epoch count at which the trial is given up.
         kind: a "race" ends soon after the target. A "curve" ignores the target, and ends early if it has become flat.
-            A "timing" is not evaluated, and takes at least a few steps on the hardware of its case.
+            A "timing" is not evaluated, and takes only a few steps on the hardware of its case.
         first_epochs: the model is not evaluated before this epoch count, apart from the initial one.
         hurdle: (epochs, value). A race is given up at these epochs, unless its metric has passed that value.
         metric: the metric of a curve; "" for that of the case's target.

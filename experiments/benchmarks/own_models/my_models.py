@@ -3,6 +3,7 @@
 import math
 
 import torch
+from sklearn.datasets import load_digits
 from torch import nn
 from torch.nn import functional
 from torch.utils.data import TensorDataset
@@ -131,3 +132,17 @@ class Recommender(nn.Module):
     def forward(self, pairs: torch.Tensor) -> torch.Tensor:
         """Return the rating of each pair."""
         return (self.users(pairs[:, 0]) * self.items(pairs[:, 1])).sum(1) + self.offset
+
+
+def readme_network(width: int) -> nn.Module:
+    """Return the network of the README."""
+    layers = [nn.Conv2d(1, width, 3), nn.GELU(), nn.Conv2d(width, width, 3), nn.GELU()]
+    return nn.Sequential(*layers, nn.Flatten(), nn.Linear(16 * width, 10))
+
+
+def readme_dataset(copies: int = 4) -> TensorDataset:
+    """Return the data of the README: scikit-learn's digits, several times over, under heavy noise."""
+    digits = load_digits()
+    images = torch.tensor(digits.images / 16).float().repeat(copies, 1, 1).unsqueeze(1)
+    noise = torch.randn(images.shape, generator=torch.Generator().manual_seed(0))
+    return TensorDataset(images + 0.4 * noise, torch.tensor(digits.target).repeat(copies))

@@ -1,7 +1,7 @@
 """The whole tuning as one search: tune all rows and their baselines, then run the winners with fresh seeds.
 
 The values of a synchronous algorithm do not depend on the hardware. So its trials run once for all machines, on the
-quickest simulation, and only a few steps are timed on each machine. Asynchronous algorithms, native kernels and real
+quickest simulation, and each machine only times their winners. Asynchronous algorithms, native kernels and real
 GPUs have all their trials on their own machine. A baseline and its rows share one ladder (`harness/tuning/ladder.py`).
 
 If a fresh seed misses the target within five times the epochs of the trials, the next smaller learning rate runs with

@@ -34,8 +34,9 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
     summary = outcome.summary
     if setup.algorithm.compared_with == "sgd" and "train/loss" in summary:
         summary[RATE_SOURCE] = setup.rate_source
-        if setup.found_rates is not None and setup.rate_source == "search":
-            summary[BATCH_SOURCE] = "search" if setup.found_rates.baseline_batch_size else "user"
+        rates = setup.found_rates
+        if rates is not None and setup.rate_source == "search" and not rates.is_brief:
+            summary[BATCH_SOURCE] = "search" if rates.baseline_batch_size else "user"
     is_timed_as_itself = setup.timed_as is None  # `timed_as` would charge the step times of a larger model
     if info.kind == "simulated" and "perf/time_per_epoch_s" in summary and is_timed_as_itself:
         algorithm, hardware, problem, *_ = info.tags

@@ -113,7 +113,8 @@ def _tune_baseline(setup: Setup, progress: Progress) -> Tuned:
     baseline = make_matching_baseline(setup)
     question = pose_baseline_question(baseline, trials.add_timed_case(baseline), trials.add_case(baseline))
     question = replace(question, epochs=count_budget_epochs(setup))
-    ladder = Ladder(make_start(question, setup.settings.target), _enlarge_budget(setup).epochs)
+    most_epochs = _enlarge_budget(setup).epochs
+    ladder = Ladder(make_start(question, setup.settings.target), most_epochs, most_epochs)
     with trials.show_progress():
         return trials.run(tune_settings(ladder, question, question), setup.settings.target)
 

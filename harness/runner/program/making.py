@@ -61,8 +61,13 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
 
 def _must_pool_statistics(setup: Setup) -> bool:
     """Return whether the model has running statistics, for which the workers' data may differ in distribution."""
+    return may_data_differ(setup) and setup.problem.traits.has_statistics
+
+
+def may_data_differ(setup: Setup) -> bool:
+    """Return whether the workers' data may differ in distribution."""
     is_skewed = isinstance(setup.data, LocalData) and not isinstance(setup.data, Sharded)
-    return (is_skewed or is_divided(setup)) and count_shares(setup) > 1 and setup.problem.traits.has_statistics
+    return (is_skewed or is_divided(setup)) and count_shares(setup) > 1
 
 
 def _choose_milestones(setup: Setup, samples: int) -> list[int]:

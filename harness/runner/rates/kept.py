@@ -51,7 +51,7 @@ class SearchInputs:
                 return
             if not stored or self._have_changed(folder, stored):
                 stored = {"losses": {}}
-                for file in folder.glob("*.json*"):
+                for file in folder.glob("[!.]*.json*"):  # a hidden file is one that another command is writing
                     file.unlink(missing_ok=True)
             content = {"command_id": self._command_id, "losses": stored["losses"] | {self._loss_key: self._losses}}
             write_fields(folder / FILE, content | places_entry(folder, []))

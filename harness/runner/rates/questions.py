@@ -8,8 +8,8 @@ from algorithms.parts.optimizers.torch_schedulers import Scheduler, TorchSchedul
 from harness.budget import USUAL_EPOCHS
 from harness.runner.defaults.batch import averages_every_step, count_global_batch
 from harness.runner.defaults.rate import count_stale_updates
+from harness.runner.program.making import may_data_differ
 from harness.runner.setup import Setup
-from harness.sampling.local_policies import LocalData, Sharded
 from harness.target import LOSS, Target
 from harness.tuning.ladder import Kinship, Question
 from harness.tuning.level import TEST_LOSS, Start
@@ -66,9 +66,8 @@ def _find_kinship(setup: Setup, baseline: Setup, others: Settings) -> Kinship:
     compression = getattr(algorithm, "compression", None)
     is_exact = find_combining(algorithm).is_mean and (compression is None or getattr(compression, "is_exact", False))
     takes_plain_steps = algorithm.reshards and algorithm.is_sgd and is_exact and not settings.linear_scaling
-    is_skewed = isinstance(setup.data, LocalData) and not isinstance(setup.data, Sharded)
     has_own_settings = any(key != BATCH for key, _ in others)
-    return "equal" if takes_plain_steps and not (is_skewed or has_own_settings) else "similar"
+    return "equal" if takes_plain_steps and not (may_data_differ(setup) or has_own_settings) else "similar"
 
 
 def _get_optimizer(setup: Setup) -> object:

@@ -9,8 +9,10 @@ from rich.console import Console
 
 from algorithms.sgd import SGD
 from hardware.base import Execution
+from hardware.simulated.machine import Simulated
 from harness.budget import USUAL_EPOCHS, Budget
 from harness.environment.hidden import scrubbed
+from harness.environment.limits import free_bytes
 from harness.errors import Diverged, TwinclockError, UserError, guard_optional_check, require
 from harness.problems.single_samples import count_least_samples, try_collate_fn
 from harness.records.outcome import Outcome
@@ -21,7 +23,7 @@ from harness.runner.defaults.baseline import CONSTANT
 from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.runner.program.making import make_program
-from harness.runner.rates.price import PASS_FLOPS, count_sample_flops
+from harness.runner.rates.price import PASS_FLOPS, count_sample_flops, uses_gpu
 from harness.runner.rates.questions import has_ignored_rate, runs_kernel
 from harness.runner.setup import Setup
 from harness.target import GIVEN_UP, Target, in_order
@@ -34,8 +36,10 @@ MOST_EPOCHS = 200.0  # the length of the longest trial, unless the user has set 
 RESOLUTION = 0.15  # the finest `target.resolution` of a trial
 # A timing has some parts of equal length, and leaves out the first. On a wall clock the quickest of the others counts.
 REAL_PARTS = 4
-REAL_PART_STEPS = 8
 VIRTUAL_PARTS = 2
+PART_STEPS = 8  # one simulated worker needs only one, since all its steps take equally long
+MEMORY_KINDS = ("parameter", "gradient", "optimizer", "activation")
+HOST_ROOM = 4  # the host must hold the activations of twice the batch, and as much again for their gradients
 
 
 def why_not_tunable(setup: Setup) -> str:
@@ -97,7 +101,7 @@ def apply_settings(setup: Setup, settings: Settings) -> Setup:
 def run_trial(setup: Setup, trial: Trial, watch: Callable[[int], None] | None = None) -> Result:
     """Run a trial on a setup that has its settings, without a record or any output. `watch` gets its samples."""
     if trial.kind == "timing":
-        return _time_epochs(setup, trial)
+        return _time_steps(setup)
     target = setup.settings.target
     target = replace(target, resolution=max(target.resolution or 0.0, RESOLUTION))
     if trial.kind == "curve":
@@ -119,30 +123,40 @@ def _divide_large_step(setup: Setup) -> Setup:
     return replace(setup, algorithm=replace(algorithm, accumulate=min(accumulate, algorithm.batch_size)))
 
 
-def _time_epochs(setup: Setup, trial: Trial) -> Result:
+def _time_steps(setup: Setup) -> Result:
     """Return the epochs and the seconds of a few steps on a setup's hardware, or why these cannot run."""
     if setup.num_workers == 1 and (reason := why_no_room(setup)):
         return Result(error=reason, is_refused=True)
     is_real = setup.hardware.clock_kind == "wall"
-    num_parts = REAL_PARTS if is_real else VIRTUAL_PARTS
-    steps = REAL_PART_STEPS if is_real or setup.num_workers > 1 or runs_kernel(setup) else 1
-    num_samples = setup.problem.num_samples
-    execution = _execute_steps(setup, num_parts, max(steps * setup.stride, trial.stop_epochs * num_samples / num_parts))
-    if isinstance(execution.failure, KeyboardInterrupt):
-        raise execution.failure
-    if execution.failure is not None:
-        return Result(error=scrubbed(str(execution.failure)), is_refused=True)
-    ends = {
-        snapshot.milestone: snapshot
-        for snapshot in sorted(execution.observations, key=lambda snapshot: snapshot.time_s)
-    }
-    parts = [(end.samples - start.samples, end.time_s - start.time_s) for start, end in pairwise(ends.values())]
-    last = execution.observations[-1]
-    parts = [(samples, time_s) for samples, time_s in parts if samples > 0 and time_s > 0] or [
-        (last.samples, last.time_s)
-    ]
-    samples, time_s = min(parts, key=lambda part: part[1] / part[0])
-    return Result(samples / num_samples, time_s, left=0.0, samples=last.samples)
+    steps = PART_STEPS if is_real or setup.num_workers > 1 or runs_kernel(setup) else 1
+    execution = _execute_steps(setup, REAL_PARTS if is_real else VIRTUAL_PARTS, steps * setup.stride)
+    if error := execution.failure or _explain_lack_of_memory(setup, execution):
+        return Result(error=scrubbed(str(error)), is_refused=True)
+    snapshots = sorted(execution.observations, key=lambda snapshot: snapshot.time_s)
+    ends = {snapshot.milestone: snapshot for snapshot in snapshots}  # of each part, the last worker's snapshot
+    sample_s = []
+    for start, end in pairwise(ends.values()):
+        if end.samples > start.samples and end.time_s > start.time_s:
+            sample_s.append((end.time_s - start.time_s) / (end.samples - start.samples))
+    last = snapshots[-1]
+    time_s = last.samples * min(sample_s) if sample_s else last.time_s
+    return Result(last.samples / setup.problem.num_samples, time_s, left=0.0, samples=last.samples)
+
+
+def _explain_lack_of_memory(setup: Setup, execution: Execution) -> str:
+    """Return why a simulated device cannot hold a step, or this host one with twice the batch; "" if both can.
+
+    A real GPU refuses a step itself. A host would kill the process, so the climb ends before it gets there.
+    """
+    if setup.algorithm.batch_size <= setup.problem.minibatch_size:
+        return ""
+    sizes = {kind: execution.metrics.get(f"mem/{kind}_bytes_max", 0) for kind in MEMORY_KINDS}
+    devices = setup.hardware.devices if isinstance(setup.hardware, Simulated) else []
+    if any(sum(sizes.values()) > (getattr(device, "memory_bytes", None) or math.inf) for device in devices[:1]):
+        return f"a step takes {sum(sizes.values()) / 1e9:.3g} GB, which the simulated device lacks"
+    if not uses_gpu(setup) and HOST_ROOM * sizes["activation"] > free_bytes():
+        return f"the activations of a step take {sizes['activation'] / 1e9:.3g} GB, too much of this host's memory"
+    return ""
 
 
 def time_host(setup: Setup) -> float:
@@ -164,7 +178,10 @@ def _execute_steps(setup: Setup, num_parts: int, part_samples: float) -> Executi
     settings = replace(setup.settings, budget=budget, target=Target(None), evaluate_on="auto")
     setup = replace(setup, algorithm=algorithm, settings=settings)
     setup.problem._renew_users_objects()
-    return setup.machine.execute(make_program(setup), lambda samples: None)
+    execution = setup.machine.execute(make_program(setup), lambda samples: None)
+    if isinstance(execution.failure, KeyboardInterrupt):
+        raise execution.failure
+    return execution
 
 
 def score_trial(setup: Setup, outcome: Outcome) -> Result:

@@ -48,6 +48,7 @@ from harness.tuning.trials import BATCH, EPOCHS
 
 FEWEST_STEPS = 16  # a typed budget with fewer steps is too short for a target
 BUDGET_FACTOR = 2.5  # a default budget is at least this multiple of the winner's epochs, since the run has another seed
+BASELINE_ROOM = 4.0  # the trials of the first rung take at most this multiple of a default budget
 BRIEF_TRIALS = 4  # the trials for each rate of a large or slow model, unless none of them learns
 BRIEF_STEPS = 64  # each of them has at most this many steps
 BRIEF_FRAC = 0.25  # and takes at most this fraction of the budget
@@ -103,19 +104,24 @@ def climb_ladder(trials: Trials, setup: Setup) -> FoundRates:
     run = _set_epochs(setup, count_budget_epochs(setup))
     question = _pose_ladder(trials, baseline)
     start = make_start(question, target)
-    ladder = Ladder(start, MOST_EPOCHS if has_default_budget(setup) else run.epochs)
+    ladder = Ladder(start, run.epochs, run.epochs)
+    if has_default_budget(setup):
+        ladder = Ladder(start, BASELINE_ROOM * start.epochs, MOST_EPOCHS)
     if setup.taken_from is not None:
         learning, curve = trials.run(find_learning(start), target)
         ladder = replace(ladder, rate=learning.rate, curve=curve)
     if has_default_budget(setup) and why_length_matters(setup):
         ladder = replace(ladder, start=replace(start, others=(*start.others, (EPOCHS, start.epochs))))
 
+    fastest = trials.run(ladder.find_first_rung(), target)
+    if not fastest.has_arrived:  # then no row needs longer trials than its budget
+        ladder = replace(ladder, most_epochs=run.epochs)
+
     row = pose_row_question(run, baseline, "", trials.add_case(run))
     if BATCH in setup.open_settings:
         fastest = trials.run(ladder.find_fastest(trials.add_timed_case(baseline), question.most_batch), target)
         of_row = _find_open_row(trials, ladder, run, row, fastest.batch)
     else:
-        fastest = trials.run(ladder.find_first_rung(), target)
         of_row = trials.run(ladder.find_row(row, ()), target)
     if of_row.best.first.left >= 1:
         raise _explain_miss(of_row, setup)
@@ -142,7 +148,7 @@ def _find_open_row(trials: Trials, ladder: Ladder, run: Setup, row: Question, ba
     while batch > row.batch:
         if _accepts_batch(run, batch):
             rung = trials.run(ladder.find_row(row, ((BATCH, batch),)), ladder.start.target)
-            if rung.best.epochs <= ladder.most_epochs / 2:
+            if ladder.has_margin(rung):
                 return rung
         batch //= 2
     return trials.run(ladder.find_row(row, ((BATCH, row.batch),)), ladder.start.target)

@@ -40,8 +40,8 @@ MACHINE = ("hardware=sim_ethernet", "hardware/compute=fixed", "tracking=files")
 STUDY = ("--config-dir=study", "problem=steep", *MACHINE)
 RUN = (*STUDY, "algorithm=all_reduce", "hardware.num_workers=2", "baseline=tuned")
 DATA_OF_SEED = "+problem.dataset.part=${seed}"
-# The initial loss is about 400. The noise of labels and batches keeps the loss between 1 and 1.6 after a few steps.
-LEVEL = pytest.approx(2.4, abs=0.6)  # the rule gives 2.0 for a loss of 1, and 2.9 for one of 1.6
+# The initial loss is about 400. The noise of labels and batches keeps the loss between 1 and 2 after a few steps.
+LEVEL = pytest.approx(2.7, abs=0.9)  # the rule gives 2.0 for a loss of 1, and 3.5 for one of 2
 
 pytestmark = pytest.mark.slow
 
@@ -132,10 +132,11 @@ def test_a_damaged_file_of_a_sweeps_target_is_named_and_can_be_deleted(folder):
     run(folder, *jobs)
     (file,) = folder.glob("out/searched/*/target.json")
     file.write_text("")
-    done = command(*jobs, "seed=0,1", "resume=out", cwd=folder)
+    more = "hardware.num_workers=2,4", "resume=out"
+    done = command(*jobs, *more, cwd=folder)
     assert done.returncode == 1 and file.name in done.stdout.replace("\n", "") and "Traceback" not in done.stderr
     file.unlink()
-    run(folder, *jobs, "seed=0,1", "resume=out")
+    run(folder, *jobs, *more)
     assert [read_summary(path.parent)["target/value"] for path in folder.glob("out/*/summary.json")] == [LEVEL] * 2
 
 

@@ -184,3 +184,12 @@ def test_a_rate_that_the_scheduler_ignores_is_neither_searched_nor_tuned(study):
     assert done.returncode and "max_lr" in done.stderr
     train(study, f"{row} hydra.run.dir=free")
     assert read(study / "free")["run/rate_source"] == "search"
+
+
+def test_the_baseline_fits_the_memory_of_a_simulated_gpu(study):
+    batches = []
+    for name, memory_bytes in (("large", 1e9), ("small", 6e4)):  # the activations of a sample take 350 bytes
+        gpu = f"hardware/compute=a100 hardware.compute.memory_bytes={memory_bytes}"
+        train(study, f"algorithm=sgd hardware.num_workers=1 {gpu} hydra.run.dir={name}")
+        batches.append(read(study / name, "manifest")["searched"]["baseline_batch_size"])
+    assert batches[0] > batches[1] == 128
