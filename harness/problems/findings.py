@@ -28,6 +28,7 @@ class ProblemFindings:
     _run_device: ClassVar[str] = "cpu"  # a device of the run's workers that this process can use too
     _old_ways: ClassVar[OldWays] = OldWays()  # what a resumed run does as an earlier release did
     _reads_whole_test_set: ClassVar[bool] = False  # see `_copy_for_summary`
+    _only_metric: ClassVar[str] = ""  # see `_copy_for_trial`
     has_test_target: ClassVar[bool] = False  # whether the run's target is a metric of the test set
 
     def findings(self) -> dict[str, Any]:
@@ -63,6 +64,11 @@ class ProblemFindings:
     def _copy_for_summary(self) -> Self:
         """Return a copy of the problem that evaluates the final model (evaluation/tested_samples.py)."""
         return self.with_findings({"_reads_whole_test_set": True})
+
+    def _copy_for_trial(self, metric: str) -> Self:
+        """Return a copy of the problem whose evaluations need only one metric, and may be careless with the others."""
+        problem = self.copy_with_test_target() if metric.startswith("eval/") else self
+        return problem.with_findings({"_only_metric": metric})
 
     def _copy_with_old_ways(self, old_ways: OldWays) -> Self:
         """Return the problem of a resumed run, which keeps this behaviour of an earlier release."""

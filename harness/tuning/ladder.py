@@ -24,7 +24,6 @@ from harness.tuning.trials import BATCH, EPOCHS, RATE, SEEDS, TIMED_RATE, Result
 ROOM = 2.0  # a trial may take this multiple of the epochs that a similar one suggests
 MARGIN = 1.5  # a larger batch is taken only if the budget has this multiple of the epochs that it needs
 LEAST_GROWTH = 1.15  # twice the batch is expected to need at least this multiple of the samples
-LUCK = 0.9  # or else this fraction of the factor by which the samples have grown on the last rung
 SCHEDULE_FRAC = 0.75  # if the search chooses the length of a schedule, the target must lie within this part of it
 LONGER_SCHEDULES = 3  # the most times that a race doubles that length
 
@@ -45,7 +44,6 @@ class Question:
         epochs: the budget.
         least_batch, most_batch: the limits of a searched batch.
         num_batches: the batches of all workers in a step.
-        averaged_batches: those whose gradients are averaged in every step.
         stale_updates: the updates that are computed at a time and then added up, and so share the rate.
     """
 
@@ -60,7 +58,6 @@ class Question:
     most_batch: float = math.inf
     kinship: Kinship = "similar"
     num_batches: float = 1
-    averaged_batches: float = 1
     stale_updates: int = 1
 
 
@@ -136,14 +133,11 @@ class Ladder:
         if not rung.has_arrived or BATCH not in dict(rung.others):
             return rung
         best_s = rung.best.epochs * (yield from time_steps(timed_case, ((BATCH, rung.batch),))).epoch_s
-        growth = LEAST_GROWTH
         while rung.has_arrived and best_s < math.inf and 2 * rung.batch <= most_batch:
             epoch_s = (yield from time_steps(timed_case, ((BATCH, 2 * rung.batch),))).epoch_s
-            if growth * rung.best.epochs * epoch_s >= best_s:  # the next rung cannot win, or does not fit
+            if LEAST_GROWTH * rung.best.epochs * epoch_s >= best_s:  # the next rung cannot win, or does not fit
                 break
-            below = rung
-            rung = yield from self._step(below, 2)
-            growth = max(LEAST_GROWTH, LUCK * rung.best.epochs / below.best.epochs)
+            rung = yield from self._step(rung, 2)
             if rung.best.epochs * epoch_s < best_s and self.has_margin(rung):
                 best = rung
                 best_s = rung.best.epochs * epoch_s
@@ -159,7 +153,7 @@ class Ladder:
             start = Start(row.cheap_case, others, self.start.target, row.rate, row.epochs, row.step_epochs)
             return (yield from Ladder(start, self.most_epochs, self.most_epochs).find_first_rung())
         batch = dict(others).get(BATCH, row.batch)
-        rung = yield from self.find_rung(batch * row.averaged_batches)
+        rung = yield from self.find_rung(batch * row.num_batches)
         others += tuple(setting for setting in rung.others if setting[0] == EPOCHS)
         growth = batch * row.num_batches / rung.batch
         if row.kinship == "equal" and abs(math.log2(growth)) <= 0.5:
@@ -177,7 +171,9 @@ class Ladder:
             if not near.has_arrived:
                 return race.run(race.open(rate, self.start.epochs, self.start.short_epochs / 4), rival)
             epochs, value = race.find_hurdle(near.best.first)
-            return race.run(race.open(rate, room * near.best.epochs, 0.75 * epochs, (room * epochs, value)), rival)
+            return race.run(
+                race.open(rate, room * near.best.epochs, min(1.0, growth) * epochs, (room * epochs, value)), rival
+            )
 
         return (yield from self._fit_schedule(case, others, run, self.most_epochs))
 

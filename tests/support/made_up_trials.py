@@ -80,4 +80,4 @@ def ask_baseline(batch=16):
 
 def ask_row(workers, kinship, others=()):
     question = Question("row", "row", 0.1, others, 16, 16 * workers / SAMPLES, 10.0, kinship=kinship)
-    return replace(question, num_batches=workers, averaged_batches=workers if kinship == "equal" else 1)
+    return replace(question, num_batches=workers)

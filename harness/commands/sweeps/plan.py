@@ -32,7 +32,7 @@ from harness.problems.users.custom.supervised import Supervised
 from harness.runner.build import build_setup
 from harness.runner.building.folder_name import name_folder_
 from harness.runner.defaults.batch import find_num_workers
-from harness.runner.rates.taken_target import describe_start
+from harness.runner.rates.in_sweeps import describe_start
 from harness.runner.settings import WORKERS
 from harness.settings.default_problem import LAYERED_PROBLEM, USUAL_PROBLEM, list_default_problems
 from harness.settings.invocation import Invocation, make_current, restored

@@ -32,7 +32,7 @@ from harness.commands.sweeps.twin_steps import time_twins
 from harness.compare.text.sentences import counted
 from harness.errors import UserError, WorkerFailed, require
 from harness.records.record import Record
-from harness.runner.rates.taken_target import write_starts
+from harness.runner.rates.in_sweeps import write_starts
 from harness.runner.resume.lock import lock_folder
 from harness.settings.folders import shown
 from harness.settings.varied import parsed, settings_of

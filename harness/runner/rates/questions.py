@@ -6,7 +6,7 @@ from dataclasses import replace
 from algorithms.parts.combining.rules import find_combining
 from algorithms.parts.optimizers.torch_schedulers import Scheduler, TorchSchedule
 from harness.budget import USUAL_EPOCHS
-from harness.runner.defaults.batch import averages_every_step, count_global_batch
+from harness.runner.defaults.batch import count_global_batch
 from harness.runner.defaults.rate import count_stale_updates
 from harness.runner.program.making import may_data_differ
 from harness.runner.setup import Setup
@@ -47,7 +47,6 @@ def pose_row_question(
         most_batch=setup.problem.num_samples,
         kinship=_find_kinship(setup, baseline, others),
         num_batches=num_batches,
-        averaged_batches=num_batches if averages_every_step(algorithm) else 1,
         stale_updates=1 if runs_kernel(setup) else count_stale_updates(setup),  # a kernel's updates are sparse
     )
 

@@ -22,6 +22,7 @@ from harness.runner.checks.schedule import replace_part
 from harness.runner.defaults.baseline import CONSTANT
 from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
+from harness.runner.program.evaluation_place import get_metric_schedule
 from harness.runner.program.making import make_program
 from harness.runner.rates.price import PASS_FLOPS, count_sample_flops, uses_gpu
 from harness.runner.rates.questions import has_ignored_rate, runs_kernel
@@ -106,7 +107,9 @@ def run_trial(setup: Setup, trial: Trial, watch: Callable[[int], None] | None = 
     target = replace(target, resolution=max(target.resolution or 0.0, RESOLUTION))
     if trial.kind == "curve":
         target = replace(target, loss=None, value=None, metric=trial.metric or target.metric)
-    problem = setup.problem.copy_with_test_target() if target.metric.startswith("eval/") else setup.problem
+    problem = setup.problem._copy_for_trial(target.metric)
+    if get_metric_schedule(setup) is not None:  # the schedule follows a metric of its own
+        problem = problem._copy_for_trial("")
     setup = replace(setup, problem=problem, settings=replace(setup.settings, target=target), trial=trial)
     setup = stop_at_target(_divide_large_step(setup), trial.seed, trial.stop_epochs)
     quiet = Progress(Console(quiet=True))

@@ -13,8 +13,6 @@ from typing import Any
 
 from omegaconf import DictConfig, OmegaConf
 
-from harness.records.index import RunIndex, key
-from harness.records.migrations import searches
 from harness.records.record import Record
 from harness.runner.baselines.setups import FOUND, make_matching_baseline
 from harness.runner.baselines.size import why_no_room
@@ -23,23 +21,12 @@ from harness.runner.check import check_setup
 from harness.runner.checks.budget import check_early_end, why_length_matters
 from harness.runner.defaults.keys import BATCH, EPOCHS, METRIC, RATE, UNTIL_TARGET
 from harness.runner.found_rates import SEARCHED, FoundRates
-from harness.runner.identity import identify_problem
-from harness.runner.rates import price, search
+from harness.runner.rates import in_sweeps, price, search
 from harness.runner.rates.questions import count_budget_epochs, has_ignored_rate
 from harness.runner.rates.running import why_not_tunable
-from harness.runner.rates.taken_target import (
-    count_rows,
-    find_once,
-    find_target_file,
-    find_task_folder,
-    list_rivals,
-    list_target_notes,
-    read_learning,
-    set_target,
-)
+from harness.runner.rates.taken_target import list_target_notes, read_learning, set_target
 from harness.runner.rates.trials import NoMachine, Trials, load_own_data
 from harness.runner.setup import Setup
-from harness.settings.arguments import read_setting_key
 from harness.settings.defaults import REPLACES
 from harness.terminal.progress import Progress
 from harness.tuning.level import Learning, TrialsCrash
@@ -114,15 +101,10 @@ def _restore_answer(setup: Setup) -> Setup:
 
 def _find_answer(config: DictConfig, setup: Setup, progress: Progress, searches_rate: bool) -> Answer:
     """Return the rates and the source of the target that the run's sweep has kept, or else search them."""
-    sweep = setup.invocation.sweep
-    folder = find_task_folder(config, setup)
-    trials = search.open_trials(setup, progress, count_rows(folder))
-    row_file = None
+    folder = in_sweeps.find_task_folder(config, setup)
+    trials = search.open_trials(setup, progress, in_sweeps.count_rows(folder))
     if folder is not None:
         trials.inputs.open_folder(folder)
-        row = sorted(word for word in setup.invocation.overrides if read_setting_key(word) != "seed")
-        name = f"rate-{key({'row': row})}.json"
-        row_file = searches.find_rate_file(Path(sweep.directory), name) or folder / name
 
     def find_fields() -> dict[str, Any]:
         rates, learning = _search(config, setup, trials, folder, searches_rate)
@@ -132,7 +114,7 @@ def _find_answer(config: DictConfig, setup: Setup, progress: Progress, searches_
         return fields[SEARCHED] and FoundRates(**fields[SEARCHED]), read_learning(fields["learning"], setup)
 
     with trials.show_progress():
-        answer = find_once(row_file, read_fields, find_fields)
+        answer = in_sweeps.find_once(in_sweeps.find_row_file(setup, folder), read_fields, find_fields)
     if folder is not None:
         trials.inputs.add_files(folder)
     return answer
@@ -142,16 +124,9 @@ def _search(config: DictConfig, setup: Setup, trials: Trials, folder: Path | Non
     climbs = searches_rate and setup.rate_source == "search" and not price.is_slow(setup, count_budget_epochs(setup))
     learning = None
     if setup.settings.target.level is None and (climbs or _needs_tuned_target(setup)):
-
-        def take_learning() -> dict[str, Any]:
-            if earlier := _read_indexed_learning(setup):
-                return earlier
-            rivals = [rival for rival in list_rivals(setup, folder) if not search.is_too_short(rival)] or [setup]
-            return vars(search.take_learning(trials, setup, list(map(search.make_first_rung, rivals))))
-
-        learning = find_once(
-            find_target_file(config, setup, folder), partial(read_learning, setup=setup), take_learning
-        )
+        file = in_sweeps.find_target_file(config, setup, folder)
+        take = partial(_take_learning, setup, trials, folder)
+        learning = in_sweeps.find_once(file, partial(read_learning, setup=setup), take)
     if not searches_rate:
         return None, learning
     if setup.rate_source != "search":
@@ -161,14 +136,26 @@ def _search(config: DictConfig, setup: Setup, trials: Trials, folder: Path | Non
     return search.climb_ladder(trials, setup if learning is None else set_target(setup, learning)), learning
 
 
-def _read_indexed_learning(setup: Setup) -> dict[str, Any] | None:
-    """Return the source of the target that the run's sweep has kept in the index of runs; mostly None."""
-    sweep = setup.invocation.sweep
-    if not sweep or setup.settings.baseline != "tuned":
-        return None
-    problem_id = identify_problem(replace(setup, settings=replace(setup.settings, seed=0)))
-    index = RunIndex(Path(setup.settings.runs_dir))
-    return searches.read_indexed_learning(index, sweep.directory, problem_id, setup.settings.target)
+def _take_learning(setup: Setup, trials: Trials, folder: Path | None) -> dict[str, Any]:
+    """Return the fields of the `Learning` that gives a run and the other jobs of its sweep their target."""
+    if earlier := in_sweeps.read_indexed_learning(setup):
+        return earlier
+    rivals = [rival for rival in in_sweeps.list_rivals(setup, folder) if not search.is_too_short(rival)]
+    return vars(search.take_learning(trials, setup, list(map(search.make_first_rung, rivals or [setup]))))
+
+
+def _set_rates(setup: Setup, rates: FoundRates) -> Setup:
+    """Return a setup with the rate, the batch and the budget of a search."""
+    batch_size = rates.batch_size or setup.algorithm.batch_size
+    algorithm = replace(setup.algorithm, learning_rate=rates.rate, batch_size=batch_size)
+    budget = replace(setup.settings.budget, epochs=rates.epochs or setup.settings.budget.epochs)
+    invocation = setup.invocation
+    if rates.ends_at_target:
+        budget = replace(budget, until_target=True)
+        if not why_length_matters(setup):  # a printed command types the target, and is to end there too
+            invocation = invocation.add_overrides([f"{UNTIL_TARGET}=true"])
+    settings = replace(setup.settings, budget=budget)
+    return replace(setup, algorithm=algorithm, settings=settings, invocation=invocation, found_rates=rates)
 
 
 def _apply_answer_(config: DictConfig, setup: Setup, rates: FoundRates | None, learning: Learning | None) -> Setup:
@@ -178,21 +165,14 @@ def _apply_answer_(config: DictConfig, setup: Setup, rates: FoundRates | None, l
         setup = set_target(setup, learning)
         changes[METRIC] = learning.metric, "the problem has a test set"
     if rates is not None:
-        batch_size = rates.batch_size or setup.algorithm.batch_size
-        algorithm = replace(setup.algorithm, learning_rate=rates.rate, batch_size=batch_size)
-        budget = setup.settings.budget
-        budget = replace(
-            budget, epochs=rates.epochs or budget.epochs, until_target=budget.until_target or rates.ends_at_target
-        )
-        invocation = setup.invocation.add_overrides(
-            [f"{UNTIL_TARGET}=true"] if rates.ends_at_target and not why_length_matters(setup) else []
-        )
-        settings = replace(setup.settings, budget=budget)
-        setup = replace(setup, algorithm=algorithm, settings=settings, invocation=invocation, found_rates=rates)
+        setup = _set_rates(setup, rates)
         changes[RATE] = rates.rate, ""
-        changes[BATCH] = batch_size, f"one worker is fastest with a batch of {rates.baseline_batch_size}"
-        changes[EPOCHS] = budget.epochs, "the trials have needed a part of that to reach the target"
-        changes[UNTIL_TARGET] = budget.until_target, "the speedup needs no further steps"
+        changes[BATCH] = (
+            setup.algorithm.batch_size,
+            f"one worker is fastest with a batch of {rates.baseline_batch_size}",
+        )
+        changes[EPOCHS] = setup.settings.budget.epochs, "the trials have needed a part of that to reach the target"
+        changes[UNTIL_TARGET] = setup.settings.budget.until_target, "the speedup needs no further steps"
     suited = dict(setup.suited)
     for name, (value, reason) in changes.items():
         if value != OmegaConf.select(config, name):

@@ -1,37 +1,12 @@
-"""Gives a run that searches, or has `baseline=tuned`, a target if it has none. `harness/tuning/level.py` has the rule.
+"""Gives a run the target that it has taken from sequential training. `harness/tuning/level.py` has the rule."""
 
-The jobs of a sweep share one target, so that they land in one table. If they differ in their optimizers or budgets, the
-sweep lists one job of each kind in `starts.json`. The first job then takes the easiest of their targets, whichever job
-it is. A run with checkpoints keeps its target in its manifest, for a resume.
-"""
-
-import json
-from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
-from omegaconf import DictConfig, OmegaConf
-
-from algorithms.parts.optimizers.torch_schedulers import TorchSchedule
-from harness.budget import Budget
-from harness.environment.claims import claim
-from harness.environment.hidden import scrubbed, unscrubbed
-from harness.environment.whole_files import explain_unwritable
-from harness.errors import UserError
-from harness.records.canonical import digest, to_json
 from harness.records.migrations import searches
-from harness.runner.identity import identify_problem
-from harness.runner.rates.kept import write_fields
 from harness.runner.setup import Setup
-from harness.settings.build import build, instantiate
 from harness.settings.defaults import REPLACES
-from harness.settings.folders import shown
 from harness.tuning.level import Learning, name_level
-
-FOLDER = "searched"  # in a sweep's folder; it has a folder for each task, with the target and the rates of the rows
-STARTS = "starts.json"
 
 
 def set_target(setup: Setup, learning: Learning) -> Setup:
@@ -54,96 +29,6 @@ def list_target_notes(setup: Setup) -> list[str]:
     return [f"{override}{REPLACES}it {learning.explain()}"]
 
 
-def identify_task(config: DictConfig, setup: Setup) -> str:
-    """Return the key of the jobs that share a target: their problem apart from the seed, and their metric."""
-    unseeded = OmegaConf.masked_copy(config, [str(key) for key in config if key != "hydra"])
-    unseeded.seed = 0
-    problem = OmegaConf.to_container(unseeded.problem, resolve=True)
-    target = setup.settings.target
-    return digest([problem, setup.settings.weights.load, target.metric, target.rises, target.level])
-
-
-def find_task_folder(config: DictConfig, setup: Setup) -> Path | None:
-    """Return the folder in which a sweep keeps the target and the rates of a job; None for a single run."""
-    sweep = setup.invocation.sweep
-    return Path(sweep.directory, FOLDER, identify_task(config, setup)) if sweep else None
-
-
-def describe_start(config: DictConfig, setup: Setup) -> tuple[str, dict[str, Any]] | None:
-    """Return the kind of a job's sequential training, and its entry for `STARTS`; None if the job searches nothing."""
-    climbs = setup.rate_source == "search" or setup.settings.baseline == "tuned"
-    if not climbs or setup.algorithm.compared_with != "sgd":
-        return None
-    entry: dict[str, Any] = {
-        group: OmegaConf.to_container(config[group], resolve=True) for group in ("algorithm", "data", "budget")
-    }
-    entry |= {"task": identify_task(config, setup), "num_workers": setup.num_workers}
-    entry["baseline_settings"] = dict(setup.baseline_settings)
-    known = setup.algorithm.known_settings
-    counts_steps = (
-        setup.settings.budget.steps or setup.settings.budget.rounds or isinstance(known.schedule, TorchSchedule)
-    )
-    step = [entry["algorithm"].get(name) for name in ("learning_rate", "batch_size", "max_grad_norm", "autocast")]
-    kind = [entry["task"], entry["data"], entry["budget"], repr(known.optimizer), repr(known.schedule), step]
-    return digest([kind, [setup.num_workers, setup.choices["algorithm"]] if counts_steps else None]), entry
-
-
-def write_starts(sweep: Path, num_rows: int, entries: Sequence[dict[str, Any]]) -> None:
-    """Write the number of a sweep's rows that search, and an entry of `describe_start` for each kind of them."""
-    with explain_unwritable(sweep / FOLDER):
-        (sweep / FOLDER).mkdir(exist_ok=True)
-    content = {"num_rows": num_rows, "entries": entries if len(entries) > 1 else []}  # a lone kind has no rival
-    write_fields(sweep / FOLDER / STARTS, json.loads(scrubbed(to_json(content))))
-
-
-def _read_starts(folder: Path | None) -> dict[str, Any]:
-    if folder is None or not (folder.parent / STARTS).exists():  # another sweeper, such as Optuna, writes none
-        return {"num_rows": 1, "entries": []}
-    return dict(json.loads(unscrubbed((folder.parent / STARTS).read_text(encoding="utf-8"))))
-
-
-def count_rows(folder: Path | None) -> int:
-    """Return the number of rows that search, in the sweep of a task's folder."""
-    return int(_read_starts(folder)["num_rows"])
-
-
-def list_rivals(setup: Setup, folder: Path | None) -> list[Setup]:
-    """Return the runs whose sequential trainings compete for the target: those of the sweep, or else only this one."""
-    rivals = []
-    for entry in _read_starts(folder)["entries"]:
-        if folder is None or entry["task"] != folder.name:
-            continue
-        with suppress(UserError):  # that job reports its own refusal
-            nodes = OmegaConf.create(entry)
-            settings = replace(setup.settings, budget=instantiate(Budget, entry["budget"], "budget"))
-            rival = replace(setup, algorithm=build(nodes.algorithm, "algorithm"), data=build(nodes.data, "data"))
-            rival = replace(
-                rival, hardware=replace(setup.hardware, num_workers=entry["num_workers"]), divided_totals={}
-            )
-            rival = replace(rival, settings=settings, baseline_settings=entry["baseline_settings"])
-            _ = rival.preflight
-            rivals.append(rival)
-    return rivals or [setup]
-
-
-def find_once[Found](file: Path | None, read: Callable[[Any], Found], find: Callable[[], Any]) -> Found:
-    """Return what a sweep has kept in a file. Only the first job that needs it calls `find` for the file's content.
-
-    Raises:
-        UserError: if the file is damaged.
-    """
-    if file is None:
-        return read(find())
-    with claim(str(file)):  # a lock, since another job may be searching now
-        if not file.exists():
-            write_fields(file, find())
-        try:
-            return read(json.loads(file.read_text(encoding="utf-8")))
-        except (AttributeError, KeyError, OSError, TypeError, ValueError) as error:
-            fix = "restore it from a copy, or delete it, so that the sweep searches again"
-            raise UserError(f"{shown(file)} cannot be read: {fix}") from error
-
-
 def read_learning(fields: Any, setup: Setup) -> Learning | None:
     """Return the source of a target from the fields that a sweep or a manifest has stored; None if there are none."""
     if fields is None:
@@ -151,14 +36,3 @@ def read_learning(fields: Any, setup: Setup) -> Learning | None:
     fields = searches.migrate_learning(fields, setup.settings.target.metric)
     metric = str(fields.pop("metric"))
     return Learning(**{name: float(number) for name, number in fields.items()}, metric=metric)
-
-
-def find_target_file(config: DictConfig, setup: Setup, folder: Path | None) -> Path | None:
-    """Return the file in which a job's sweep keeps its target; None for a single run."""
-    if folder is None:
-        return None
-    is_seeded = "${seed}" in str(config.problem)
-    unseeded = replace(setup, settings=replace(setup.settings, seed=0))
-    problem_id = str(config.problem) if is_seeded else identify_problem(unseeded)
-    earlier = searches.find_target_file(folder.parents[1], problem_id, setup.settings.target)
-    return earlier or folder / "target.json"

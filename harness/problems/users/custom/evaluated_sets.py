@@ -42,6 +42,8 @@ def evaluate_set(problem: Supervised, model: nn.Module, name: str, metrics: Mapp
     batches = problem._batches(name)
     if name == "dataset":
         samples = subset(len(batches.dataset), problem.evaluated_samples, problem.seed)
+        if problem._only_metric.startswith("eval/"):  # the training loss then only has to show a divergence
+            samples = samples[: max(2, problem.minibatch_size)]
         read: Read = batches.read
     else:
         samples, read = _choose_test_samples(problem)

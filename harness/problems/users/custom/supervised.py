@@ -216,7 +216,8 @@ class Supervised(Layered):
         """Return the loss of a fixed random subset of each dataset, the test accuracy, and the user's metrics."""
         metrics = self._get_metrics()
         train = evaluate_set(self, model, "dataset", {} if self.test_dataset else metrics)
-        test = evaluate_set(self, model, "test_dataset", metrics) if self.test_dataset else {}
+        is_tested = self.test_dataset and not self._only_metric.startswith("train/")
+        test = evaluate_set(self, model, "test_dataset", metrics) if is_tested else {}
         if test or "accuracy" not in metrics:  # the training set reports an accuracy only as a user's metric
             train.pop("accuracy", None)
         return {f"train/{key}": train[key] for key in train} | {f"eval/{key}": test[key] for key in test}
