@@ -1,6 +1,8 @@
 """One worker climbs a ladder of batches, which gives a run its target, its baseline and its learning rate.
 
 Apart from BatchNorm, n synchronous workers with a batch of b compute what one worker computes with n times b.
+BatchNorm gets no check. In a perceptron with a global batch of 128 or 512, the best rate of one worker needed at most
+1.04 times the steps of the best rate for workers with batches of 8 or 32.
 
     first rung   short trials find a rough rate, whose curve gives the target (`level.py`). That rate then races
     next rung    the batch doubles, and the rate of the rung below races against its double (`learning_rate.py`)
@@ -18,7 +20,7 @@ from typing import Literal
 
 from harness.tuning.curves import find_epochs_to
 from harness.tuning.learning_rate import BestRate, Race
-from harness.tuning.level import Start, find_rough_rate
+from harness.tuning.level import FirstRung, find_rough_rate
 from harness.tuning.trials import BATCH, EPOCHS, RATE, SEEDS, TIMED_RATE, Result, Search, Settings, Trial, run_one
 
 ROOM = 2.0  # a trial may take this multiple of the epochs that a similar one suggests
@@ -95,7 +97,7 @@ class Ladder:
         rate, curve: the rough rate and its trial, if taking the target has found them already.
     """
 
-    start: Start
+    start: FirstRung
     first_epochs: float = math.inf
     most_epochs: float = math.inf
     rate: float | None = None
@@ -150,7 +152,7 @@ class Ladder:
     def find_row(self, row: Question, others: Settings) -> Search[Rung]:
         """Return the best rate of a run with some settings. Its `others` also have the length of its schedule."""
         if row.kinship == "foreign":
-            start = Start(row.cheap_case, others, self.start.target, row.rate, row.epochs, row.step_epochs)
+            start = FirstRung(row.cheap_case, others, self.start.target, row.rate, row.epochs, row.step_epochs)
             return (yield from Ladder(start, self.most_epochs, self.most_epochs).find_first_rung())
         batch = dict(others).get(BATCH, row.batch)
         rung = yield from self.find_rung(batch * row.num_batches)

@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from statistics import geometric_mean, stdev
 
 from harness.target import Target
-from harness.tuning.curves import find_epochs_to, go_part_way
+from harness.tuning.curves import find_epochs_to, go_part_way, measure_way
 from harness.tuning.trials import RATE, SEEDS, Result, Search, Settings, Trial, round_epochs, run_one
 
 DOUBLE = 2  # the grid points between a learning rate and its double
@@ -28,7 +28,7 @@ UNIT_FACTOR = 5.0  # the unit of that way's scale is at most this multiple of th
 CAUTION = 1.1  # twice the rate wins only if it is faster by this factor
 BEHIND = 1.25  # a rival is given up after this multiple of the leader's epochs, in which a winner holds the target
 GROWTH = 3.0  # the factor by which trials get longer while none reaches the target
-STAGNANT = 0.75  # they stop growing if they leave more than this fraction of the gap that the shorter ones have left
+HOPE = 3.0  # they grow only if, at their present pace, growing this many times would take them to the target
 PATIENT_EPOCHS = 10.0  # trials shorter than this grow even without progress, since a loss may begin flat
 UNLUCKY = 3.0  # a further seed is given up after this multiple of the winner's epochs
 
@@ -86,23 +86,38 @@ class Race:
                 neighbours, for as long as it changes.
             result: the result of the opening trial, if that is known.
         """
-        start = point_of(dict(opening.settings)[RATE])
-        results = {start: result or (yield from run_one(opening))}
-        left_before = math.inf
+        results = {point_of(dict(opening.settings)[RATE]): result or (yield from run_one(opening))}
         while True:
             yield from self._meet_rivals_(results, opening, rival)
             leader = _find_leader(results)
-            left = results[leader].left
-            is_stagnant = left > STAGNANT * left_before and opening.stop_epochs >= PATIENT_EPOCHS
-            is_spent = opening.stop_epochs >= self.most_epochs or results[leader].spent_epochs == math.inf
-            if results[leader].reached or is_stagnant or (is_spent and opening.hurdle is None) or left == math.inf:
+            if results[leader].reached or not self._may_arrive_later(results[leader], opening):
                 tried = {rate_at(point): results[point].epochs for point in sorted(results)}
                 return BestRate(rate_at(leader), results[leader].epochs, results[leader], tried)
-            left_before = left
             opening = self.open(rate_at(leader), GROWTH * opening.stop_epochs, opening.first_epochs)
             # Longer trials favour lower rates, whose noise lets them come closer.
             results = {point: result for point, result in results.items() if point > leader}
             results[leader] = yield from run_one(opening)
+
+    def _may_arrive_later(self, result: Result, trial: Trial) -> bool:
+        """Return whether a longer trial, without a hurdle, may reach the target that a trial has missed."""
+        if not result.curve or result.error:
+            return False
+        epochs, value = result.curve[-1]
+        if trial.hurdle is not None and epochs < trial.stop_epochs:
+            return True
+        if trial.stop_epochs >= self.most_epochs or result.spent_epochs == math.inf:
+            return False
+        assert self.target.level is not None
+        _, earlier = max(point for point in result.curve if point[0] <= epochs / GROWTH)
+        pace = measure_way(earlier, value, self._unit)  # the way that the last growth has added
+        way_left = measure_way(value, self.target.level, self._unit)
+        is_near = pace != 0 and 0 <= way_left / pace <= HOPE
+        return is_near or trial.stop_epochs < PATIENT_EPOCHS
+
+    @property
+    def _unit(self) -> float:
+        """The unit of the scale on which the way to the target is measured (`curves.py`)."""
+        return min(1.0, UNIT_FACTOR * abs(self.target.level or 0.0)) or 1.0
 
     def open(self, rate: float, epochs: float, first_epochs: float, hurdle: tuple[float, float] | None = None) -> Trial:
         """Return a trial of this race with the first seed. `Trial` explains the arguments."""
@@ -114,8 +129,7 @@ class Race:
     def find_hurdle(self, result: Result) -> tuple[float, float]:
         """Return the epochs and the value at which a race against a trial that has arrived is decided."""
         assert self.target.level is not None
-        unit = min(1.0, UNIT_FACTOR * abs(self.target.level)) or 1.0
-        value = go_part_way(result.curve[0][1], self.target.level, WAY, unit)
+        value = go_part_way(result.curve[0][1], self.target.level, WAY, self._unit)
         return min(result.epochs, find_epochs_to(result.curve, value, self.target.rises)), value
 
     def refine(self, best: BestRate) -> Search[BestRate]:

@@ -101,7 +101,7 @@ def read_learning(rate: float, curve: Curve, target: Target) -> Learning:
 
 
 @dataclass(frozen=True)
-class Start:
+class FirstRung:
     """A case whose learning rate is searched from nothing.
 
     Args:
@@ -138,7 +138,7 @@ class Start:
         return rise if self.target.rises else -rise
 
 
-def find_rough_rate(start: Start, epochs: float, enough_trials: float = math.inf) -> Search[float]:
+def find_rough_rate(start: FirstRung, epochs: float, enough_trials: float = math.inf) -> Search[float]:
     """Return the rate that gets furthest in trials of some epochs. They move by factors of 4 while that helps.
 
     If no trial improves the metric, they are repeated with half of the budget, since a metric may begin flat.
@@ -176,7 +176,7 @@ def find_rough_rate(start: Start, epochs: float, enough_trials: float = math.inf
     raise _make_failure(results, start.target)
 
 
-def find_learning(start: Start) -> Search[tuple[Learning, Result]]:
+def find_learning(start: FirstRung) -> Search[tuple[Learning, Result]]:
     """Train a rough rate for half of the budget, and return the target that it gives, and the result of that trial.
 
     Raises:
@@ -194,7 +194,7 @@ def find_learning(start: Start) -> Search[tuple[Learning, Result]]:
     raise _make_failure(results, start.target)
 
 
-def find_easiest_learning(starts: Sequence[Start], metrics: Sequence[str]) -> Search[Learning]:
+def find_easiest_learning(starts: Sequence[FirstRung], metrics: Sequence[str]) -> Search[Learning]:
     """Return the easiest of the targets that some cases give, which all of them can reach.
 
     Args:
@@ -205,7 +205,7 @@ def find_easiest_learning(starts: Sequence[Start], metrics: Sequence[str]) -> Se
     """
     failures = []
 
-    def try_start(start: Start) -> Search[list[Learning]]:
+    def try_start(start: FirstRung) -> Search[list[Learning]]:
         try:
             learning, _ = yield from find_learning(start)
         except NothingLearns as failure:

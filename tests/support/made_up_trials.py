@@ -8,7 +8,7 @@ from harness.budget import space_geometrically
 from harness.target import Target
 from harness.tuning.curves import find_epochs_to, is_over
 from harness.tuning.ladder import Ladder, Question
-from harness.tuning.level import Start
+from harness.tuning.level import FirstRung
 from harness.tuning.trials import BATCH, RATE, Result, driven
 
 SAMPLES = 10_000
@@ -71,7 +71,7 @@ class Machine:
 
 
 def make_ladder(rate=0.1, batch=16):
-    return Ladder(Start("one", ((BATCH, batch),), TARGET, rate, 10.0, batch / SAMPLES))
+    return Ladder(FirstRung("one", ((BATCH, batch),), TARGET, rate, 10.0, batch / SAMPLES))
 
 
 def ask_baseline(batch=16):

@@ -121,7 +121,7 @@ def _list_starts(directory: Path, jobs: Sequence[SweepJob]) -> None:
     entries = dict(job.start for job in ordered if job.start is not None)
     rows = {drop_seed(job.overrides) for job in jobs if job.start is not None}
     if rows:
-        write_starts(directory, len(rows), list(entries.values()))
+        write_starts(directory, len(rows), entries)
 
 
 def _describe_jobs(jobs: Sequence[SweepJob]) -> list[SavedJob]:

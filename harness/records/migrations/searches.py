@@ -34,14 +34,14 @@ def compute_earlier_level(initial: float, halfway: float) -> float:
     return round(level, -math.floor(math.log10(margin / 2)))
 
 
-def find_rate_file(sweep: Path, name: str) -> Path | None:
-    """Return the file of a row's rates at the top of a sweep's folder; None if the sweep has none there."""
+def find_top_file(sweep: Path, name: str) -> Path | None:
+    """Return a file at the top of a sweep's folder, where these releases kept rates and targets, or None."""
     return sweep / name if (sweep / name).exists() else None
 
 
-def find_target_file(sweep: Path, problem_id: str, target: Target) -> Path | None:
+def find_top_target(sweep: Path, problem_id: str, target: Target) -> Path | None:
     """Return the file of a target at the top of a sweep's folder; None if the sweep has none there."""
-    return find_rate_file(sweep, f"target-{key({'target': [problem_id, target.metric, target.rises]})}.json")
+    return find_top_file(sweep, f"target-{key({'target': [problem_id, target.metric, target.rises]})}.json")
 
 
 def read_indexed_learning(index: RunIndex, sweep: str, problem_id: str, target: Target) -> dict[str, Any] | None:

@@ -2,10 +2,11 @@
 
 With one target, all jobs of a problem land in one table. If they differ in their optimizers or budgets, the sweep lists
 one job of each kind in `starts.json`. The first job then takes the easiest of their targets, whichever job it is.
+Jobs that are added later do not join that list, so a target that is taken again after a harmless edit stays the same.
 """
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -66,30 +67,40 @@ def describe_start(config: DictConfig, setup: Setup) -> tuple[str, dict[str, Any
     return digest(kind), entry
 
 
-def write_starts(sweep: Path, num_rows: int, entries: Sequence[dict[str, Any]]) -> None:
-    """Write the number of a sweep's rows that search, and an entry of `describe_start` for each kind of them."""
+def write_starts(sweep: Path, num_rows: int, entries: Mapping[str, dict[str, Any]]) -> None:
+    """Write the number of a sweep's rows that search, and the entries of `describe_start` for its new tasks."""
     with explain_unwritable(sweep / FOLDER):
         (sweep / FOLDER).mkdir(exist_ok=True)
-    content = {"num_rows": num_rows, "entries": entries if len(entries) > 1 else []}  # a lone kind has no rival
+    stored = _read_starts(sweep / FOLDER)["entries"]
+    tasks = {entry["task"] for entry in stored.values()}
+    new = {kind: entry for kind, entry in entries.items() if entry["task"] not in tasks}
+    content = {"num_rows": num_rows, "entries": stored | new}
     write_fields(sweep / FOLDER / STARTS, json.loads(scrubbed(to_json(content))))
 
 
 def _read_starts(folder: Path | None) -> dict[str, Any]:
-    if folder is None or not (folder.parent / STARTS).exists():  # another sweeper, such as Optuna, writes none
-        return {"num_rows": 1, "entries": []}
-    return dict(json.loads(unscrubbed((folder.parent / STARTS).read_text(encoding="utf-8"))))
+    """Return what `write_starts` has written into a folder. Another sweeper, such as Optuna, writes nothing."""
+    if folder is not None:
+        with suppress(OSError, TypeError, ValueError):
+            return dict(json.loads(unscrubbed((folder / STARTS).read_text(encoding="utf-8"))))
+    return {"num_rows": 1, "entries": {}}
 
 
 def count_rows(folder: Path | None) -> int:
     """Return the number of rows that search, in the sweep of a task's folder."""
-    return int(_read_starts(folder)["num_rows"])
+    return int(_read_starts(folder and folder.parent)["num_rows"])
 
 
-def list_rivals(setup: Setup, folder: Path | None) -> list[Setup]:
+def list_rivals(config: DictConfig, setup: Setup, folder: Path | None) -> list[Setup]:
     """Return the runs whose sequential trainings compete for the target: those of the sweep, or else only this one."""
+    if folder is None:
+        return [setup]
+    own_kind, _ = describe_start(config, setup) or ("", {})
     rivals = []
-    for entry in _read_starts(folder)["entries"]:
-        if folder is None or entry["task"] != folder.name:
+    for kind, entry in _read_starts(folder.parent)["entries"].items():
+        if kind == own_kind:
+            rivals.append(setup)
+        if kind == own_kind or entry["task"] != folder.name:
             continue
         with suppress(UserError):  # that job reports its own refusal
             nodes = OmegaConf.create(entry)
@@ -127,7 +138,7 @@ def find_target_file(config: DictConfig, setup: Setup, folder: Path | None) -> P
     is_seeded = "${seed}" in str(config.problem)
     unseeded = replace(setup, settings=replace(setup.settings, seed=0))
     problem_id = str(config.problem) if is_seeded else identify_problem(unseeded)
-    earlier = searches.find_target_file(folder.parents[1], problem_id, setup.settings.target)
+    earlier = searches.find_top_target(folder.parents[1], problem_id, setup.settings.target)
     return earlier or folder / "target.json"
 
 
@@ -137,11 +148,11 @@ def find_row_file(setup: Setup, folder: Path | None) -> Path | None:
         return None
     row = sorted(word for word in setup.invocation.overrides if read_setting_key(word) != "seed")
     name = f"rate-{key({'row': row})}.json"
-    return searches.find_rate_file(folder.parents[1], name) or folder / name
+    return searches.find_top_file(folder.parents[1], name) or folder / name
 
 
 def read_indexed_learning(setup: Setup) -> dict[str, Any] | None:
-    """Return the source of the target that the run's sweep has kept in the index of runs; mostly None."""
+    """Return the source of the target that the run's sweep has kept in the index of runs; None if it has none there."""
     sweep = setup.invocation.sweep
     if not sweep or setup.settings.baseline != "tuned":
         return None

@@ -12,7 +12,7 @@ from harness.runner.program.making import may_data_differ
 from harness.runner.setup import Setup
 from harness.target import LOSS, Target
 from harness.tuning.ladder import Kinship, Question
-from harness.tuning.level import TEST_LOSS, Start
+from harness.tuning.level import TEST_LOSS, FirstRung
 from harness.tuning.trials import BATCH, Settings
 
 
@@ -51,9 +51,9 @@ def pose_row_question(
     )
 
 
-def make_start(question: Question, target: Target) -> Start:
+def make_start(question: Question, target: Target) -> FirstRung:
     """Return the first rung of a baseline's ladder."""
-    return Start(question.cheap_case, question.others, target, question.rate, question.epochs, question.step_epochs)
+    return FirstRung(question.cheap_case, question.others, target, question.rate, question.epochs, question.step_epochs)
 
 
 def _find_kinship(setup: Setup, baseline: Setup, others: Settings) -> Kinship:

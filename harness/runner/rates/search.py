@@ -35,9 +35,9 @@ from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
 from harness.tuning.ladder import Ladder, Question, Rung, choose_row_batch
 from harness.tuning.level import (
+    FirstRung,
     Learning,
     NothingLearns,
-    Start,
     TrialsCrash,
     find_easiest_learning,
     find_learning,
@@ -102,40 +102,45 @@ def climb_ladder(trials: Trials, setup: Setup) -> FoundRates:
     target = setup.settings.target
     baseline = make_first_rung(setup)
     run = _set_epochs(setup, count_budget_epochs(setup))
-    question = _pose_ladder(trials, baseline)
-    start = make_start(question, target)
-    ladder = Ladder(start, run.epochs, run.epochs)
-    if has_default_budget(setup):
-        ladder = Ladder(start, BASELINE_ROOM * start.epochs, MOST_EPOCHS)
-    if setup.taken_from is not None:
-        learning, curve = trials.run(find_learning(start), target)
-        ladder = replace(ladder, rate=learning.rate, curve=curve)
-    if has_default_budget(setup) and why_length_matters(setup):
-        ladder = replace(ladder, start=replace(start, others=(*start.others, (EPOCHS, start.epochs))))
-
+    ladder = _make_ladder(trials, setup, baseline)
     fastest = trials.run(ladder.find_first_rung(), target)
     if not fastest.has_arrived:  # then no row needs longer trials than its budget
         ladder = replace(ladder, most_epochs=run.epochs)
 
     row = pose_row_question(run, baseline, "", trials.add_case(run))
-    if BATCH in setup.open_settings:
-        fastest = trials.run(ladder.find_fastest(trials.add_timed_case(baseline), question.most_batch), target)
+    has_open_batch = BATCH in setup.open_settings
+    if has_open_batch:
+        fastest = trials.run(ladder.find_fastest(trials.add_timed_case(baseline), row.most_batch), target)
         of_row = _find_open_row(trials, ladder, run, row, fastest.batch)
     else:
         of_row = trials.run(ladder.find_row(row, ()), target)
     if of_row.best.first.left >= 1:
         raise _explain_miss(of_row, setup)
 
-    rates = FoundRates(of_row.best.rate, fastest.best.rate)
-    if BATCH in setup.open_settings:
-        rates = replace(rates, batch_size=int(dict(of_row.others)[BATCH]), baseline_batch_size=fastest.batch)
-    if EPOCHS not in setup.suited:
-        return rates
-    rates = replace(rates, epochs=_choose_epochs(of_row, run), baseline_epochs=_choose_epochs(fastest, baseline))
-    can_end = target.resolution is not None and not why_no_early_end(setup)
-    return replace(
-        rates, ends_at_target=can_end and setup.taken_from is not None and UNTIL_TARGET in setup.open_settings
+    may_end = UNTIL_TARGET in setup.open_settings and target.resolution is not None and not why_no_early_end(setup)
+    return FoundRates(
+        rate=of_row.best.rate,
+        baseline_rate=fastest.best.rate,
+        epochs=_choose_epochs(of_row, run) if EPOCHS in setup.suited else None,
+        baseline_epochs=_choose_epochs(fastest, baseline) if EPOCHS in setup.suited else None,
+        batch_size=of_row.batch if has_open_batch else None,
+        baseline_batch_size=fastest.batch if has_open_batch else None,
+        ends_at_target=may_end and setup.taken_from is not None,
     )
+
+
+def _make_ladder(trials: Trials, setup: Setup, baseline: Setup) -> Ladder:
+    """Return the ladder of a run's baseline. Its trials may outlast a default budget, but no typed one."""
+    start = make_start(_pose_ladder(trials, baseline), setup.settings.target)
+    rate = curve = None
+    if setup.taken_from is not None:
+        learning, curve = trials.run(find_learning(start), start.target)
+        rate = learning.rate
+    if not has_default_budget(setup):
+        return Ladder(start, setup.epochs, setup.epochs, rate, curve)
+    if why_length_matters(setup):
+        start = replace(start, others=(*start.others, (EPOCHS, start.epochs)))
+    return Ladder(start, BASELINE_ROOM * start.epochs, MOST_EPOCHS, rate, curve)
 
 
 def _pose_ladder(trials: Trials, baseline: Setup) -> Question:
@@ -195,7 +200,8 @@ def try_briefly(trials: Trials, setup: Setup) -> FoundRates:
 def _find_brief_rate(trials: Trials, setup: Setup, rate: float) -> float:
     epochs = _count_brief_epochs(setup)
     target = setup.settings.target
-    start = Start(trials.add_case(setup), (), target, rate, 2 * epochs, compute_step_epochs(setup))
+    budget_epochs = 2 * epochs  # no trial takes more than half of it
+    start = FirstRung(trials.add_case(setup), (), target, rate, budget_epochs, compute_step_epochs(setup))
     return trials.run(find_rough_rate(start, epochs, BRIEF_TRIALS), target)
 
 

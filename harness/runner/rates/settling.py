@@ -24,7 +24,7 @@ from harness.runner.found_rates import SEARCHED, FoundRates
 from harness.runner.rates import in_sweeps, price, search
 from harness.runner.rates.questions import count_budget_epochs, has_ignored_rate
 from harness.runner.rates.running import why_not_tunable
-from harness.runner.rates.taken_target import list_target_notes, read_learning, set_target
+from harness.runner.rates.taken_target import list_target_notes, parse_learning, set_target
 from harness.runner.rates.trials import NoMachine, Trials, load_own_data
 from harness.runner.setup import Setup
 from harness.settings.defaults import REPLACES
@@ -93,7 +93,7 @@ def _restore_answer(setup: Setup) -> Setup:
     setup = setup.without_rate_trials() if stored is None else replace(setup, found_rates=FoundRates(**stored))
     taken = manifest.get("taken_target")
     if setup.settings.target.level is None and taken and taken["metric"] == setup.settings.target.metric:
-        learning = read_learning(taken["learning"], setup)
+        learning = parse_learning(taken["learning"], setup)
         assert learning is not None
         return set_target(setup, learning)
     return setup
@@ -111,7 +111,7 @@ def _find_answer(config: DictConfig, setup: Setup, progress: Progress, searches_
         return {SEARCHED: rates and vars(rates), "learning": learning and vars(learning)}
 
     def read_fields(fields: dict[str, Any]) -> Answer:
-        return fields[SEARCHED] and FoundRates(**fields[SEARCHED]), read_learning(fields["learning"], setup)
+        return fields[SEARCHED] and FoundRates(**fields[SEARCHED]), parse_learning(fields["learning"], setup)
 
     with trials.show_progress():
         answer = in_sweeps.find_once(in_sweeps.find_row_file(setup, folder), read_fields, find_fields)
@@ -125,8 +125,8 @@ def _search(config: DictConfig, setup: Setup, trials: Trials, folder: Path | Non
     learning = None
     if setup.settings.target.level is None and (climbs or _needs_tuned_target(setup)):
         file = in_sweeps.find_target_file(config, setup, folder)
-        take = partial(_take_learning, setup, trials, folder)
-        learning = in_sweeps.find_once(file, partial(read_learning, setup=setup), take)
+        take = partial(_take_learning, config, setup, trials, folder)
+        learning = in_sweeps.find_once(file, partial(parse_learning, setup=setup), take)
     if not searches_rate:
         return None, learning
     if setup.rate_source != "search":
@@ -136,11 +136,11 @@ def _search(config: DictConfig, setup: Setup, trials: Trials, folder: Path | Non
     return search.climb_ladder(trials, setup if learning is None else set_target(setup, learning)), learning
 
 
-def _take_learning(setup: Setup, trials: Trials, folder: Path | None) -> dict[str, Any]:
+def _take_learning(config: DictConfig, setup: Setup, trials: Trials, folder: Path | None) -> dict[str, Any]:
     """Return the fields of the `Learning` that gives a run and the other jobs of its sweep their target."""
     if earlier := in_sweeps.read_indexed_learning(setup):
         return earlier
-    rivals = [rival for rival in in_sweeps.list_rivals(setup, folder) if not search.is_too_short(rival)]
+    rivals = [rival for rival in in_sweeps.list_rivals(config, setup, folder) if not search.is_too_short(rival)]
     return vars(search.take_learning(trials, setup, list(map(search.make_first_rung, rivals or [setup]))))
 
 
@@ -171,7 +171,7 @@ def _apply_answer_(config: DictConfig, setup: Setup, rates: FoundRates | None, l
             setup.algorithm.batch_size,
             f"one worker is fastest with a batch of {rates.baseline_batch_size}",
         )
-        changes[EPOCHS] = setup.settings.budget.epochs, "the trials have needed a part of that to reach the target"
+        changes[EPOCHS] = setup.settings.budget.epochs, "the trials show that the target needs a longer budget"
         changes[UNTIL_TARGET] = setup.settings.budget.until_target, "the speedup needs no further steps"
     suited = dict(setup.suited)
     for name, (value, reason) in changes.items():

@@ -29,7 +29,7 @@ def list_target_notes(setup: Setup) -> list[str]:
     return [f"{override}{REPLACES}it {learning.explain()}"]
 
 
-def read_learning(fields: Any, setup: Setup) -> Learning | None:
+def parse_learning(fields: Any, setup: Setup) -> Learning | None:
     """Return the source of a target from the fields that a sweep or a manifest has stored; None if there are none."""
     if fields is None:
         return None

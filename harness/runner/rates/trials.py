@@ -57,6 +57,7 @@ DETAILED_CLUSTER = ("sim_ethernet", "cascade_lake_core")
 SHARED_MEMORY = ("sim_cpu", "cascade_lake_core")
 FOLDER = "searches"
 JOURNAL = "trials.jsonl"
+LEAST_LEFT = 0.2  # however many trials are kept, the others are expected to take this fraction of a whole search
 
 
 class NoMachine(Exception):
@@ -68,7 +69,7 @@ def load_own_data(setup: Setup) -> Setup:
     problem = setup.problem
     if not problem.may_augment:
         return setup
-    dry_runs = {"_dry_runs": dict(get_dry_run_results(problem))}  # nor does it spare the run any later read
+    dry_runs = {"_dry_runs": dict(get_dry_run_results(problem))}  # the search must not do the run's dry runs for it
     return replace(setup, problem=problem.without_data().with_findings(dry_runs))
 
 
@@ -91,6 +92,7 @@ class Trials:
         self._cases: dict[Hashable, Setup] = {}
         self._machines: dict[Hashable, list[Setup]] = {}  # by case, in the order in which they are tried
         self._results: dict[str, Result] = {}  # by the keys of their trials
+        self._asked: set[str] = set()  # the keys of the trials that this run has needed so far
         self._trained_samples = 0
         self._phase = ExitStack()  # has the progress bar, from the first trial that the journal lacks
         self._update: Callable[[int], None] | None = None
@@ -103,10 +105,12 @@ class Trials:
     @contextmanager
     def show_progress(self) -> Iterator[None]:
         """Show one progress bar for all trials in this block, if any has to run."""
-        with self._phase:
-            yield
-        if self._update is not None and self._journal is not None:
-            self.inputs.add_files(self._journal.parent)
+        try:
+            with self._phase:
+                yield
+        finally:  # the finished trials of an interrupted search are kept too
+            if self._update is not None and self._journal is not None:
+                self.inputs.add_files(self._journal.parent)
 
     def add_case(self, setup: Setup) -> str:
         """Return the case of the trials that count the epochs of a setup. Equal trainings have equal cases."""
@@ -140,6 +144,7 @@ class Trials:
         """Return the result of a trial from the journal, or else run it and add it. A crash is not kept."""
         goal = {"race": [target.metric, target.rises, target.level], "curve": [target.rises], "timing": []}[trial.kind]
         key = digest([repr(trial), goal])
+        self._asked.add(key)
         if key in self._results:
             return self._results[key]
         with claim(key):  # a lock, since another job may be running this trial now
@@ -170,6 +175,9 @@ class Trials:
 
     def _begin(self, machine: Setup) -> None:
         """Say what the answer will take, and begin the progress bar."""
+        kept_samples = sum(self._results[key].samples for key in self._asked if key in self._results)
+        left_samples = max(LEAST_LEFT * self._expected_samples, self._expected_samples - kept_samples)
+        self._expected_samples = price.round_samples(left_samples)
         line = price.describe_price(self._expected_samples, self._other_samples, time_host(machine))
         self._progress.announce(f"note: {line}")
         phase = self._progress.phase("trials", self._expected_samples, of="expected samples", rate="")

@@ -59,7 +59,7 @@ def test_a_synchronous_row_takes_the_rate_of_the_nearest_rung_without_a_trial(wo
 
 
 def test_another_row_races_from_the_rate_of_its_rung():
-    one, row = Machine(), Machine(limit=0.2)
+    one, row = Machine(), Machine(limit=0.24)
 
     def run(trials):
         return [(row if trial.case == "row" else one)([trial])[0] for trial in trials]
@@ -84,13 +84,15 @@ def test_trials_grow_until_the_target_is_reached_or_no_rate_comes_closer():
     )  # the curve is interpolated
     lengths = []
 
-    def stagnate(trials):
+    def creep(trials):
         (trial,) = trials
         lengths.append(trial.stop_epochs)
-        return [Result(left=0.2 + abs(math.log2(dict(trial.settings)[RATE])) / 10, spent_epochs=trial.stop_epochs)]
+        loss = 0.6 + abs(math.log2(dict(trial.settings)[RATE])) / 10
+        curve = (0.0, 2.0), (trial.stop_epochs / 3, loss + 0.05), (trial.stop_epochs, loss)
+        return [Result(left=(loss - 0.2) / 1.8, spent_epochs=trial.stop_epochs, curve=curve)]
 
-    assert driven(race.run(race.open(1.0, 10.0, 0.0)), stagnate).rate == 1.0
-    assert max(lengths) == 30.0
+    assert driven(race.run(race.open(1.0, 10.0, 0.0)), creep).rate == 1.0
+    assert lengths == [10.0, 10.0, 10.0]
 
 
 def test_a_race_does_not_follow_a_rate_whose_trial_ended_while_it_touched_the_target():

@@ -6,7 +6,7 @@ import pytest
 
 from harness.target import LOSS, Target
 from harness.tuning.curves import is_over
-from harness.tuning.level import TEST_LOSS, NothingLearns, Start, TrialsCrash, choose_level, find_easiest_learning
+from harness.tuning.level import TEST_LOSS, FirstRung, NothingLearns, TrialsCrash, choose_level, find_easiest_learning
 from harness.tuning.trials import RATE, Result, Trial, driven
 
 FALLING = Target(None)
@@ -19,7 +19,7 @@ def draw(*values):
 
 def search(respond, target=FALLING, cases=("",), metrics=None):
     """Return what the search finds from a rate of 0.1, with a budget of 10 epochs."""
-    starts = [Start(case, (), target, 0.1, 10.0, 0.01) for case in cases]
+    starts = [FirstRung(case, (), target, 0.1, 10.0, 0.01) for case in cases]
 
     def run(trials):
         return [respond(dict(trial.settings)[RATE], trial) for trial in trials]

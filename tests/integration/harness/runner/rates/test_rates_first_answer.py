@@ -193,3 +193,12 @@ def test_the_baseline_fits_the_memory_of_a_simulated_gpu(study):
         train(study, f"algorithm=sgd hardware.num_workers=1 {gpu} hydra.run.dir={name}")
         batches.append(read(study / name, "manifest")["searched"]["baseline_batch_size"])
     assert batches[0] > batches[1] == 128
+
+
+def test_a_sweep_keeps_its_target_if_a_comment_is_added_and_rows_with_an_easier_one_join(study):
+    sweep = "algorithm=ddp algorithm.batch_size=32 hardware.num_workers=1 baseline=none hydra.sweep.dir=out"
+    train(study, f"{sweep} budget.epochs=6", "-m")
+    (study / "study/answered.py").write_text(CODE + "# a comment\n")
+    train(study, f"{sweep} budget.epochs=6,1 seed=0,1 resume=out", "-m")
+    levels = [read(file.parent)["target/value"] for file in study.glob("out/*/summary.json")]
+    assert len(levels) == 4 and len(set(levels)) == 1
