@@ -152,12 +152,15 @@ class Race:
     def _meet_rivals_(self, results: dict[int, Result], opening: Trial, rival: float | None) -> Search[None]:
         """Add the trials of the leader's neighbours to the results, one at a time, until it has met them all."""
         start = point_of(dict(opening.settings)[RATE])
+        repeated = set()
         while True:
             leader = _find_leader(results)
             best = results[leader]
-            if best.is_cut_short:  # the search must not follow a rate that only touches the target
-                longer = self.open(rate_at(leader), UNLUCKY * best.spent_epochs, best.epochs / 2)
-                results[leader] = replace((yield from run_one(longer)), is_cut_short=False)
+            # A leader runs again if it has only touched the target, or was past it at its first evaluation.
+            if leader not in repeated and best.reached and (best.is_cut_short or best.epochs < best.curve[1][0]):
+                repeated.add(leader)
+                longer = self.open(rate_at(leader), UNLUCKY * best.spent_epochs, best.epochs / 8)
+                results[leader] = yield from run_one(longer)
                 continue
             if len(results) > 2 and all(result.has_crashed or result.is_refused for result in results.values()):
                 return

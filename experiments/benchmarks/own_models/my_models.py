@@ -144,5 +144,5 @@ def readme_dataset(copies: int = 4) -> TensorDataset:
     """Return the data of the README: scikit-learn's digits, several times over, under heavy noise."""
     digits = load_digits()
     images = torch.tensor(digits.images / 16).float().repeat(copies, 1, 1).unsqueeze(1)
-    noise = torch.randn(images.shape, generator=torch.Generator().manual_seed(0))
+    noise = torch.randn(images.shape, generator=torch.Generator().manual_seed(0))  # as under `problem.seed=0`
     return TensorDataset(images + 0.4 * noise, torch.tensor(digits.target).repeat(copies))

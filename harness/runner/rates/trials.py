@@ -108,6 +108,10 @@ class Trials:
         try:
             with self._phase:
                 yield
+        except KeyboardInterrupt as interrupt:
+            if self._journal is not None:
+                interrupt.args = ("during the trials: the same command goes on after the finished ones",)
+            raise
         finally:  # the finished trials of an interrupted search are kept too
             if self._update is not None and self._journal is not None:
                 self.inputs.add_files(self._journal.parent)

@@ -65,7 +65,7 @@ def test_another_row_races_from_the_rate_of_its_rung():
         return [(row if trial.case == "row" else one)([trial])[0] for trial in trials]
 
     assert driven(make_ladder().find_row(ask_row(4, "similar"), ()), run).best.rate == 0.125
-    assert len(row.results) <= 5 and all(trial.kind == "race" for trial in row.results)
+    assert len(row.results) <= 7 and all(trial.kind == "race" for trial in row.results)
 
 
 def test_a_schedule_grows_until_the_target_lies_well_within_it():
