@@ -15,7 +15,7 @@ SLOW_CPU_FLOPS = 1e14
 SLOW_GPU_FLOPS = 3e16
 GPU_FLOPS = 1e12  # the trials of a run with a GPU use it if the budget has more flops, which take a core 20 s
 PASS_FLOPS = 2e10  # a rung divides a step of more flops into micro-batches, since its activations may not fit
-# The samples of a search, in budgets of one worker. These are the medians of experiments/benchmarks/first_answer.py.
+# The samples of a search, in budgets of one worker. A model that learns quickly needs far fewer, and a noisy one more.
 LADDER_BUDGETS = 2.0
 ROW_BUDGETS = 1.0
 OVERHEAD = 2.0  # with their evaluations and their set-up, trials take this multiple of the time of their steps
