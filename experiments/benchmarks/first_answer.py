@@ -93,7 +93,7 @@ class GridCell(NamedTuple):
 
 @dataclass(frozen=True)
 class FirstAnswer:
-    """What a sweep or a single run has found, and what its search has cost.
+    """The results of a sweep or a single run, and the cost of its search.
 
     Args:
         reached: the summary of each row that has reached the target.

@@ -28,6 +28,7 @@ from harness.runner.rates.kept import write_fields
 from harness.runner.setup import Setup
 from harness.settings.arguments import read_setting_key
 from harness.settings.build import build, instantiate
+from harness.settings.fake_problem import built_problem
 from harness.settings.folders import shown
 
 FOLDER = "searched"  # in a sweep's folder; it has a folder for each task, with the target and the rates of the rows
@@ -36,11 +37,28 @@ STARTS = "starts.json"
 
 def identify_task(config: DictConfig, setup: Setup) -> str:
     """Return the key of the jobs that share a target: their problem apart from the seed, and their metric."""
-    unseeded = OmegaConf.masked_copy(config, [str(key) for key in config if key != "hydra"])
-    unseeded.seed = 0
-    problem = OmegaConf.to_container(unseeded.problem, resolve=True)
+    problem = OmegaConf.to_container(_set_seed(config, 0).problem, resolve=True)
     target = setup.settings.target
     return digest([problem, setup.settings.weights.load, target.metric, target.rises, target.level])
+
+
+def _set_seed(config: DictConfig, seed: int) -> DictConfig:
+    copy = OmegaConf.masked_copy(config, [str(key) for key in config if key != "hydra"])
+    copy.seed = seed
+    return copy
+
+
+def take_common_problem(config: DictConfig, setup: Setup) -> Setup:
+    """Return a setup for a search. If the problem follows the seed, all jobs of a sweep search on that of one seed."""
+    folder = find_task_folder(config, setup)
+    entries = _read_starts(folder and folder.parent)["entries"].values()
+    seeds = [entry["seed"] for entry in entries if folder and entry["task"] == folder.name]
+    common = _set_seed(config, min(seeds, default=setup.settings.seed)).problem
+    if OmegaConf.to_container(common, resolve=True) == OmegaConf.to_container(config.problem, resolve=True):
+        return setup
+    findings = setup.problem.findings() | {"_dry_runs": {}}
+    problem = built_problem(common).starting_from(setup.settings.weights.file)
+    return replace(setup, problem=problem.with_findings(findings))
 
 
 def find_task_folder(config: DictConfig, setup: Setup) -> Path | None:
@@ -55,7 +73,7 @@ def describe_start(config: DictConfig, setup: Setup) -> tuple[str, dict[str, Any
     if not climbs or setup.algorithm.compared_with != "sgd":
         return None
     entry: dict[str, Any] = {"task": identify_task(config, setup), "num_workers": setup.num_workers}
-    entry["baseline_settings"] = dict(setup.baseline_settings)
+    entry |= {"seed": setup.settings.seed, "baseline_settings": dict(setup.baseline_settings)}
     for group in ("algorithm", "data", "budget"):
         entry[group] = OmegaConf.to_container(config[group], resolve=True)
     known = setup.algorithm.known_settings

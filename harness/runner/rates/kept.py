@@ -34,7 +34,7 @@ ROUNDING = 1e-5  # the relative change of a float32 loss that another processor 
 
 
 class SearchInputs:
-    """What the trials of a run read. Make this object before the first trial, so that an edit meanwhile is noticed."""
+    """The code, files and data of a run's trials. Make this object before the first, so that later edits show."""
 
     def __init__(self, setup: Setup) -> None:
         self._setup = setup
@@ -72,7 +72,7 @@ class SearchInputs:
 
     @cached_property
     def _loss_key(self) -> str:
-        """What else decides the losses. The problems of a sweep's seeds may differ, and share their results."""
+        """The key of the losses, which also depend on the problem's settings and on the device."""
         return digest([describe_problem(self._setup), self._setup.problem.has_test_target, self._device.type])
 
     @cached_property

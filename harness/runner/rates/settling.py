@@ -50,7 +50,7 @@ def settle_search_(
         setup = setup.without_rate_trials()
     searches_rate = setup.needs_rate_trials and not resumes
     if searches_rate or _needs_tuned_target(setup):
-        checked = load_own_data(setup)
+        checked = load_own_data(in_sweeps.take_common_problem(config, setup))
         try:
             setup = _apply_answer_(config, setup, *_find_answer(config, checked, progress, searches_rate))
         except (NoMachine, TrialsCrash) as failure:  # the run reports a fault of its own, and the next command searches

@@ -119,12 +119,13 @@ def test_a_taken_target_is_a_test_loss_before_it_turns_and_a_resume_keeps_it(stu
     assert (resumed["target/metric"], resumed["target/value"]) == ("eval/loss", summary["target/value"])
 
 
-def test_the_order_of_a_sweeps_jobs_does_not_decide_its_target(study):
+@pytest.mark.parametrize(("key", "values"), [("algorithm/optimizer", ["sgd", "adamw"]), ("seed", ["1", "2"])])
+def test_the_order_of_a_sweeps_jobs_does_not_decide_its_target(study, key, values):
     levels = set()
-    for name, optimizers in (("first", "sgd,adamw"), ("second", "adamw,sgd")):
+    for name, ordered in (("first", values), ("second", values[::-1])):
         places = f"hydra.sweep.dir={name} runs_dir={name}_runs hydra.sweeper.n_jobs=1"
         row = "algorithm=ddp algorithm.batch_size=32 hardware.num_workers=1 baseline=none"
-        train(study, f"{row} algorithm/optimizer={optimizers} {places}", "-m")
+        train(study, f"{row} +problem.dataset.noise=${{seed}} {key}={','.join(ordered)} {places}", "-m")
         levels |= {read(file.parent)["target/value"] for file in study.glob(f"{name}/*/summary.json")}
     assert len(levels) == 1
 
