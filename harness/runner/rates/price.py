@@ -2,6 +2,8 @@
 
 import math
 
+import torch
+from torch.autograd.graph import saved_tensors_hooks
 from torch.utils.flop_counter import FlopCounterMode
 
 from hardware.simulated.machine import Simulated
@@ -28,6 +30,23 @@ def count_sample_flops(problem: Problem) -> float:
         samples = first_samples(problem)
         problem.loss(model, samples)
         return 3 * counter.get_total_flops() / len(samples)
+    return 0.0
+
+
+@cached_on_problem
+def count_sample_bytes(problem: Problem) -> float:
+    """Return about the bytes that a forward pass saves for each further sample; 0 if that pass fails."""
+    saved_bytes: list[int] = []  # of each pass
+
+    def count(tensor: torch.Tensor) -> torch.Tensor:
+        saved_bytes[-1] += tensor.numel() * tensor.element_size()
+        return tensor
+
+    with guard_optional_check(), dry_run_model(problem) as model, saved_tensors_hooks(count, lambda tensor: tensor):
+        for size in (2, 4):  # the weights that both passes save cancel out
+            saved_bytes.append(0)
+            problem.loss(model, first_samples(problem, size))
+        return max(0, saved_bytes[1] - saved_bytes[0]) / 2
     return 0.0
 
 

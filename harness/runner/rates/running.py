@@ -24,7 +24,7 @@ from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.runner.program.evaluation_place import get_metric_schedule
 from harness.runner.program.making import make_program
-from harness.runner.rates.price import PASS_FLOPS, count_sample_flops, uses_gpu
+from harness.runner.rates.price import PASS_FLOPS, count_sample_bytes, count_sample_flops, uses_gpu
 from harness.runner.rates.questions import has_ignored_rate, runs_kernel
 from harness.runner.setup import Setup
 from harness.target import GIVEN_UP, Target, in_order
@@ -39,8 +39,8 @@ RESOLUTION = 0.15  # the finest `target.resolution` of a trial
 REAL_PARTS = 4
 VIRTUAL_PARTS = 2
 PART_STEPS = 8  # one simulated worker needs only one, since all its steps take equally long
-MEMORY_KINDS = ("parameter", "gradient", "optimizer", "activation")
-HOST_ROOM = 4  # the host must hold the activations of twice the batch, and as much again for their gradients
+WEIGHT_COPIES = 4  # the weights, their gradients, and the two states of Adam
+HOST_ROOM = 3  # the host must have this multiple of a step's bytes, for temporary tensors and for other jobs
 
 
 def why_not_tunable(setup: Setup) -> str:
@@ -128,13 +128,13 @@ def _divide_large_step(setup: Setup) -> Setup:
 
 def _time_steps(setup: Setup) -> Result:
     """Return the epochs and the seconds of a few steps on a setup's hardware, or why these cannot run."""
-    if setup.num_workers == 1 and (reason := why_no_room(setup)):
+    if setup.num_workers == 1 and (reason := why_no_room(setup) or _explain_lack_of_memory(setup)):
         return Result(error=reason, is_refused=True)
     is_real = setup.hardware.clock_kind == "wall"
     steps = PART_STEPS if is_real or setup.num_workers > 1 or runs_kernel(setup) else 1
     execution = _execute_steps(setup, REAL_PARTS if is_real else VIRTUAL_PARTS, steps * setup.stride)
-    if error := execution.failure or _explain_lack_of_memory(setup, execution):
-        return Result(error=scrubbed(str(error)), is_refused=True)
+    if execution.failure is not None:
+        return Result(error=scrubbed(str(execution.failure)), is_refused=True)
     snapshots = sorted(execution.observations, key=lambda snapshot: snapshot.time_s)
     ends = {snapshot.milestone: snapshot for snapshot in snapshots}  # of each part, the last worker's snapshot
     sample_s = []
@@ -146,19 +146,21 @@ def _time_steps(setup: Setup) -> Result:
     return Result(last.samples / setup.problem.num_samples, time_s, left=0.0, samples=last.samples)
 
 
-def _explain_lack_of_memory(setup: Setup, execution: Execution) -> str:
-    """Return why a simulated device cannot hold a step, or this host one with twice the batch; "" if both can.
+def _explain_lack_of_memory(setup: Setup) -> str:
+    """Return why a simulated device or this host cannot hold the step of a raised batch; "" if both can.
 
-    A real GPU refuses a step itself. A host would kill the process, so the climb ends before it gets there.
+    A real GPU refuses such a step itself, whereas the host would kill the process.
     """
-    if setup.algorithm.batch_size <= setup.problem.minibatch_size:
+    problem = setup.problem
+    if setup.algorithm.batch_size <= problem.minibatch_size:
         return ""
-    sizes = {kind: execution.metrics.get(f"mem/{kind}_bytes_max", 0) for kind in MEMORY_KINDS}
-    devices = setup.hardware.devices if isinstance(setup.hardware, Simulated) else []
-    if any(sum(sizes.values()) > (getattr(device, "memory_bytes", None) or math.inf) for device in devices[:1]):
-        return f"a step takes {sum(sizes.values()) / 1e9:.3g} GB, which the simulated device lacks"
-    if not uses_gpu(setup) and HOST_ROOM * sizes["activation"] > free_bytes():
-        return f"the activations of a step take {sizes['activation'] / 1e9:.3g} GB, too much of this host's memory"
+    activation_bytes = setup.algorithm.batch_size * count_sample_bytes(problem)
+    step_bytes = activation_bytes + WEIGHT_COPIES * problem.model_facts.trained_bytes
+    device = setup.hardware.devices[0] if isinstance(setup.hardware, Simulated) else None
+    if step_bytes > (getattr(device, "memory_bytes", None) or math.inf):
+        return f"a step takes about {step_bytes / 1e9:.3g} GB, which the simulated device lacks"
+    if not uses_gpu(setup) and HOST_ROOM * step_bytes > free_bytes():
+        return f"a step takes about {step_bytes / 1e9:.3g} GB, which is too much of this host's memory"
     return ""
 
 

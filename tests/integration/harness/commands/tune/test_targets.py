@@ -78,7 +78,7 @@ def read_level(printed):
 
 
 def test_a_tuning_takes_a_target_that_its_report_its_commands_and_its_resume_keep(folder):
-    swept = "algorithm=all_reduce", "hardware.num_workers=2,16", "budget.epochs=0.25"
+    swept = "algorithm=all_reduce", "hardware.num_workers=2,32", "algorithm.batch_size=8", "budget.epochs=0.25"
     printed, entries = tune(folder, *STUDY, *swept, "--seeds=1")
     level = read_level(printed)
     assert level == LEVEL

@@ -189,11 +189,11 @@ def test_a_rate_that_the_scheduler_ignores_is_neither_searched_nor_tuned(study):
 
 def test_the_baseline_fits_the_memory_of_a_simulated_gpu(study):
     batches = []
-    for name, memory_bytes in (("large", 1e9), ("small", 6e4)):  # the activations of a sample take 350 bytes
+    for name, memory_bytes in (("large", 1e9), ("small", 1.3e5)):  # the weights take 28 kB, and a sample about 1 kB
         gpu = f"hardware/compute=a100 hardware.compute.memory_bytes={memory_bytes}"
         train(study, f"algorithm=sgd hardware.num_workers=1 {gpu} hydra.run.dir={name}")
         batches.append(read(study / name, "manifest")["searched"]["baseline_batch_size"])
-    assert batches[0] > batches[1] == 128
+    assert batches[0] > 128 >= batches[1] > 32
 
 
 def test_a_sweep_keeps_its_target_if_a_comment_is_added_and_rows_with_an_easier_one_join(study):
