@@ -100,14 +100,16 @@ class Race:
 
     def _may_arrive_later(self, result: Result, trial: Trial) -> bool:
         """Return whether a longer trial, without a hurdle, may reach the target that a trial has missed."""
-        if not result.curve or result.error:
+        if result.left == math.inf:
             return False
-        epochs, value = result.curve[-1]
-        if trial.hurdle is not None and epochs < trial.stop_epochs:
+        if trial.hurdle is not None and result.curve and result.curve[-1][0] < trial.stop_epochs:
             return True
         if trial.stop_epochs >= self.most_epochs or result.spent_epochs == math.inf:
             return False
+        if not result.curve:
+            return True
         assert self.target.level is not None
+        epochs, value = result.curve[-1]
         _, earlier = max(point for point in result.curve if point[0] <= epochs / GROWTH)
         pace = measure_way(earlier, value, self._unit)  # the way that the last growth has added
         way_left = measure_way(value, self.target.level, self._unit)
@@ -129,6 +131,8 @@ class Race:
     def find_hurdle(self, result: Result) -> tuple[float, float]:
         """Return the epochs and the value at which a race against a trial that has arrived is decided."""
         assert self.target.level is not None
+        if not result.curve:  # the journal of an earlier release has none, so the race is decided at the target
+            return result.epochs, self.target.level
         value = go_part_way(result.curve[0][1], self.target.level, WAY, self._unit)
         return min(result.epochs, find_epochs_to(result.curve, value, self.target.rises)), value
 
@@ -157,7 +161,7 @@ class Race:
             leader = _find_leader(results)
             best = results[leader]
             # A leader runs again if it has only touched the target, or was past it at its first evaluation.
-            if leader not in repeated and best.reached and (best.is_cut_short or best.epochs < best.curve[1][0]):
+            if leader not in repeated and best.reached and (best.is_cut_short or _is_coarse(best)):
                 repeated.add(leader)
                 longer = self.open(rate_at(leader), UNLUCKY * best.spent_epochs, best.epochs / 8)
                 results[leader] = yield from run_one(longer)
@@ -178,6 +182,10 @@ class Race:
                 hurdle = self.find_hurdle(best)
                 trial = self.open(rate_at(rivals[0]), BEHIND * best.epochs, 0.75 * hurdle[0], hurdle)
             results[rivals[0]] = yield from run_one(trial)
+
+
+def _is_coarse(result: Result) -> bool:
+    return len(result.curve) > 1 and result.epochs < result.curve[1][0]
 
 
 def _find_leader(results: dict[int, Result]) -> int:

@@ -58,7 +58,9 @@ class Journal:
         key = self._make_key(self._restore_paths(trial))
         if key in self._results:
             return self._results[key]
-        for result in self._by_training.get(replace(key, stop_epochs=0.0), []):
+        # A trial that was evaluated from its start and had no hurdle, as all of earlier releases, answers any race.
+        whole = replace(key, stop_epochs=0.0, first_epochs=0.0, hurdle=None)
+        for result in [*self._by_training.get(replace(key, stop_epochs=0.0), []), *self._by_training.get(whole, [])]:
             has_held_target = result.reached and not result.is_cut_short
             has_run_as_long = result.left < math.inf and result.spent_epochs >= trial.stop_epochs
             if has_held_target or has_run_as_long:

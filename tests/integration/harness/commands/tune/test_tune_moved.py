@@ -38,6 +38,8 @@ def test_a_stored_trial_is_found_by_its_fields(tmp_path, lacking):
     (tmp_path / TRIALS).write_text(json.dumps(LINE_OF_2AC14E8B | {"case": case}) + "\n")
     journal = Journal(tmp_path)
     assert journal.get(TRIAL) == Result(left=0.25, spent_epochs=2.0)
+    race = replace(TRIAL, stop_epochs=1.5, first_epochs=0.5, hurdle=(1.0, 0.3))
+    assert journal.get(race) == journal.get(TRIAL)
     for other in ({"folder": "/tuning/runs"}, {"overrides": ("algorithm=fsdp",)}):
         assert journal.get(replace(TRIAL, case=replace(TRIAL.case, **other))) is None
 
