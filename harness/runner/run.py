@@ -21,6 +21,7 @@ from harness.runner.evaluate import evaluate_run, make_failed_outcome
 from harness.runner.evaluation.curves import Curves
 from harness.runner.execute import execute_run
 from harness.runner.rates.settling import settle_search_
+from harness.runner.rates.tuned_baseline import tune_baseline_once
 from harness.runner.record import RunRecording, open_recording
 from harness.runner.resume.run_folder import open_run_folder
 from harness.runner.resume.unfinished import record_stray_interrupt
@@ -76,7 +77,7 @@ def _train_and_record(
 ) -> Outcome:
     references = None
     try:
-        baselines = find_baselines(setup, progress, recording.curves.folder)  # 3. baselines: find or train, time, store
+        baselines = find_baselines(setup, progress, recording.curves.folder, tune_baseline_once)  # 3. baselines
         recording.track_baseline(baselines.references)
         outcome = train(setup, info, progress, recording.curves)  # 4 and 5
     except (Exception, KeyboardInterrupt) as failure:

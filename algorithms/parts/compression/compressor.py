@@ -230,3 +230,8 @@ def require_compressor(compression: Compression, algorithm: str) -> Compressor:
         f"algorithm/compression must support send/recv with algorithm={algorithm}, got {name}, which "
         "works only in an all-reduce: use none, half, float4, bins, sign, qsgd, top_k, block_top_k or random_k"
     )
+
+
+def has_lossy_compression(algorithm: object) -> bool:
+    """Return whether any setting of an algorithm is a compression that changes what it sends."""
+    return any(isinstance(part, Compression) and not part.is_exact for part in vars(algorithm).values())

@@ -41,6 +41,7 @@ from harness.runner.check import check_setup
 from harness.runner.data_turns import take_turn_to_load
 from harness.runner.identity import identify_problem
 from harness.runner.rates.settling import settle_search_
+from harness.runner.rates.tuned_baseline import tune_baseline_once
 from harness.runner.run import run_config, train_and_evaluate
 from harness.runner.setup import Setup
 from harness.settings.invocation import Invocation
@@ -91,7 +92,7 @@ def train_baselines(config: DictConfig) -> None:
         if setup.settings.baseline == "fresh":  # no baseline outlasts its sweep, and the sweep trains it once
             setup = replace(setup, settings=replace(setup.settings, baseline="auto"))
         setup, _ = settle_search_(config, setup, [], Progress(Terminal()))
-        references = find_baselines(setup, Progress(Terminal()), None).find_for_other_job(outcome)
+        references = find_baselines(setup, Progress(Terminal()), None, tune_baseline_once).find_for_other_job(outcome)
         content = {"command_id": setup.invocation.sweep.command_id, "problem_id": identify_problem(setup)}
         write_baselines(record.directory / FILE, content | {"runs": references.by_role})
         refusal = join_baselines(setup)

@@ -40,8 +40,8 @@ from harness.records.migrations.tunings import TUNES_BATCH
 from harness.records.own_steps import share_steps
 from harness.records.record import Record
 from harness.records.tracking import WandB
-from harness.runner.baselines.tuned import remember_baseline
 from harness.runner.evaluation.measurements import warn_about_measurements
+from harness.runner.rates.tuned_baseline import remember_baseline
 from harness.runner.resume.lock import lock_folder
 from harness.runner.twin.measuring import add_own_steps
 from harness.settings.arguments import of_hydra

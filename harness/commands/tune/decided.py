@@ -12,7 +12,7 @@ from statistics import geometric_mean
 from harness.commands.tune.cases import Case, TuningRow
 from harness.commands.tune.journal import Journal
 from harness.records.migrations.searches import compute_earlier_level
-from harness.runner.baselines.tuned import RESERVE
+from harness.runner.rates.tuned_baseline import RESERVE
 from harness.tuning.learning_rate import BestRate
 from harness.tuning.level import Learning, read_learning
 from harness.tuning.settings import Tuned

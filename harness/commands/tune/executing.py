@@ -16,12 +16,12 @@ from harness.records.index import RunIndex
 from harness.records.mixed_loss import POOLED
 from harness.records.tracking import Files
 from harness.runner.baselines.training import measure_baseline
-from harness.runner.baselines.tuned import make_baseline_with, make_final_baseline
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup
 from harness.runner.data_turns import take_turn_to_load
 from harness.runner.identity import describe_run
 from harness.runner.rates.running import run_trial, score_trial, stop_at_target
+from harness.runner.rates.tuned_baseline import make_baseline_with, make_final_baseline
 from harness.runner.run import execute_and_record
 from harness.runner.setup import Setup
 from harness.runner.twin.measuring import recall_own_steps

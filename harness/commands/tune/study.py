@@ -19,8 +19,8 @@ from harness.commands.tune.decided import DecidedRow, find_choice
 from harness.commands.tune.executing import as_overrides
 from harness.commands.tune.forecast import Forecast
 from harness.commands.tune.journal import Journal
-from harness.runner.baselines.tuned import RESERVE
 from harness.runner.rates.questions import make_start
+from harness.runner.rates.tuned_baseline import RESERVE
 from harness.tuning.ladder import Ladder
 from harness.tuning.learning_rate import point_of, rate_at
 from harness.tuning.settings import Tuned, tune_settings

@@ -10,11 +10,11 @@ from dataclasses import replace
 from harness.commands.tune.cases import TuningRow, baselines_of
 from harness.commands.tune.decided import find_taken_learning
 from harness.commands.tune.journal import Journal
-from harness.runner.baselines.tuned import ROOM
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.rates.questions import list_target_metrics, make_start
 from harness.runner.rates.running import MOST_EPOCHS, stop_at_target
 from harness.runner.rates.taken_target import set_target
+from harness.runner.rates.tuned_baseline import ROOM
 from harness.runner.setup import Setup
 from harness.tuning.level import Learning, find_easiest_learning
 from harness.tuning.trials import Search, together

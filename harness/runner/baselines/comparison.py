@@ -23,7 +23,6 @@ from harness.runner.baselines.retiming import (
 )
 from harness.runner.baselines.search import confirm_references, find_references, find_stored_references
 from harness.runner.baselines.setups import FOUND, match_run_length
-from harness.runner.baselines.tuned import tune_baseline_once
 from harness.runner.program.timed_as import why_untimed
 from harness.runner.setup import Setup
 from harness.settings.invocation import RUN_PART
@@ -31,6 +30,7 @@ from harness.target import BLEW_UP
 from harness.terminal.progress import Progress
 
 Keep = Callable[[Outcome, Status], None]  # writes a run's results so far, with a status
+Tune = Callable[[Setup, RunIndex, Progress, KeptBaselines], Setup | None]
 # Placeholders for both baselines while another job on Slurm still trains them.
 _UNFINISHED = Reference(rows=[], summary={}, limit="is a job of its own, which has not finished")
 _AWAITED = References(baseline=_UNFINISHED, alone=Reference(rows=[], summary={}))
@@ -172,11 +172,12 @@ def summarize_speedups(outcome: Outcome, setup: Setup, references: References, c
     return timings | entries
 
 
-def find_baselines(setup: Setup, progress: Progress, folder: Path | None) -> Baselines:
+def find_baselines(setup: Setup, progress: Progress, folder: Path | None, tune: Tune) -> Baselines:
     """Find or train the baselines of a run. If the run may end early, they wait until its length is known.
 
     Args:
         folder: the run's folder, which gets its baselines; None if it writes no files.
+        tune: returns the sequential run of `baseline=tuned`.
 
     Raises:
         TwinclockError: if a named or tuned baseline cannot be had, or if the run cannot be timed and so needs none.
@@ -188,7 +189,7 @@ def find_baselines(setup: Setup, progress: Progress, folder: Path | None) -> Bas
     if _awaits_job(setup):
         return Baselines(setup, index, progress, kept, tuned=None, timings=None)
     timings = CommandTimings(setup, index, progress) if needs_timings(setup) else None
-    tuned = tune_baseline_once(setup, index, progress, kept) if setup.settings.baseline == "tuned" else None
+    tuned = tune(setup, index, progress, kept) if setup.settings.baseline == "tuned" else None
     baselines = Baselines(setup, index, progress, kept, tuned, timings)
     baselines.prepare()
     return baselines

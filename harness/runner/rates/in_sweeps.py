@@ -56,7 +56,7 @@ def take_common_problem(config: DictConfig, setup: Setup) -> Setup:
     common = _set_seed(config, min(seeds, default=setup.settings.seed)).problem
     if OmegaConf.to_container(common, resolve=True) == OmegaConf.to_container(config.problem, resolve=True):
         return setup
-    findings = setup.problem.findings() | {"_dry_runs": {}}
+    findings: dict[str, Any] = setup.problem.findings() | {"_dry_runs": {}}
     problem = built_problem(common).starting_from(setup.settings.weights.file)
     return replace(setup, problem=problem.with_findings(findings))
 

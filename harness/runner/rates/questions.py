@@ -4,6 +4,7 @@ from collections.abc import Hashable
 from dataclasses import replace
 
 from algorithms.parts.combining.rules import find_combining
+from algorithms.parts.compression.compressor import has_lossy_compression
 from algorithms.parts.optimizers.torch_schedulers import Scheduler, TorchSchedule
 from harness.budget import USUAL_EPOCHS
 from harness.runner.defaults.batch import count_global_batch
@@ -62,8 +63,7 @@ def _find_kinship(setup: Setup, baseline: Setup, others: Settings) -> Kinship:
     settings = algorithm.known_settings
     if runs_kernel(setup) != runs_kernel(baseline) or settings.optimizer not in (None, _get_optimizer(baseline)):
         return "foreign"
-    compression = getattr(algorithm, "compression", None)
-    is_exact = find_combining(algorithm).is_mean and (compression is None or getattr(compression, "is_exact", False))
+    is_exact = find_combining(algorithm).is_mean and not has_lossy_compression(algorithm)
     takes_plain_steps = algorithm.reshards and algorithm.is_sgd and is_exact and not settings.linear_scaling
     has_own_settings = any(key != BATCH for key, _ in others)
     return "equal" if takes_plain_steps and not (may_data_differ(setup) or has_own_settings) else "similar"

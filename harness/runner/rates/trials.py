@@ -13,7 +13,7 @@ import math
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, replace
-from functools import cache
+from functools import cache, cached_property
 from pathlib import Path
 
 from omegaconf import DictConfig, OmegaConf
@@ -96,11 +96,17 @@ class Trials:
         self._trained_samples = 0
         self._phase = ExitStack()  # has the progress bar, from the first trial that the journal lacks
         self._update: Callable[[int], None] | None = None
-        self._journal: Path | None = None
-        if setup.tracking.writes_files:
-            name = digest([describe_problem(setup), str(project_folder())])
-            self._journal = Path(setup.settings.runs_dir, FOLDER, name, JOURNAL)
-            self.inputs.open_folder(self._journal.parent)
+        self._setup = setup
+
+    @cached_property
+    def _journal(self) -> Path | None:
+        """The file of the journal, whose folder is made at the first trial; None if the run writes no files."""
+        if not self._setup.tracking.writes_files:
+            return None
+        name = digest([describe_problem(self._setup), str(project_folder())])
+        folder = Path(self._setup.settings.runs_dir, FOLDER, name)
+        self.inputs.open_folder(folder)
+        return folder / JOURNAL
 
     @contextmanager
     def show_progress(self) -> Iterator[None]:
@@ -109,7 +115,7 @@ class Trials:
             with self._phase:
                 yield
         except KeyboardInterrupt as interrupt:
-            if self._journal is not None:
+            if self._update is not None and self._journal is not None:
                 interrupt.args = ("during the trials: the same command goes on after the finished ones",)
             raise
         finally:  # the finished trials of an interrupted search are kept too
@@ -151,14 +157,15 @@ class Trials:
         self._asked.add(key)
         if key in self._results:
             return self._results[key]
+        journal = self._journal
         with claim(key):  # a lock, since another job may be running this trial now
-            if self._journal is not None:
-                self._results |= read_lines(self._journal, _parse_line).entries
+            if journal is not None:
+                self._results |= read_lines(journal, _parse_line).entries
             if key not in self._results:
                 result = self._results[key] = self._run_on_machine(trial, target)
-                if self._journal is not None and not result.has_crashed:
-                    with explain_unwritable(self._journal):
-                        append_line(self._journal, to_json({"key": key, **asdict(trial), **asdict(result)}))
+                if journal is not None and not result.has_crashed:
+                    with explain_unwritable(journal):
+                        append_line(journal, to_json({"key": key, **asdict(trial), **asdict(result)}))
         return self._results[key]
 
     def _run_on_machine(self, trial: Trial, target: Target) -> Result:

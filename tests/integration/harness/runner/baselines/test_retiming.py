@@ -17,6 +17,7 @@ from harness.records.record import Record
 from harness.runner import run as running
 from harness.runner.baselines import comparison, repetition, retiming
 from harness.runner.identity import describe_run
+from harness.runner.rates.tuned_baseline import tune_baseline_once
 from harness.runner.run import execute_and_record
 from harness.terminal.caveats import list_caveats
 from harness.terminal.progress import Progress
@@ -95,10 +96,10 @@ def test_stored_baselines_are_repeated_once_before_the_run(machine, tmp_path, un
 def test_a_resumed_run_keeps_the_timings_that_it_had(machine, tmp_path):
     run = setup(*SMALL, *SIMULATED, "algorithm=all_reduce", "checkpoint.every_s=9", f"runs_dir={tmp_path}")
     progress = Progress(Console(quiet=True))
-    comparison.find_baselines(run, progress, None)
-    comparison.find_baselines(run, progress, tmp_path)
+    comparison.find_baselines(run, progress, None, tune_baseline_once)
+    comparison.find_baselines(run, progress, tmp_path, tune_baseline_once)
     machine.timing = repetition.RelativeTime(7.0, 0.0)
-    resumed = comparison.find_baselines(run, progress, tmp_path).references
+    resumed = comparison.find_baselines(run, progress, tmp_path, tune_baseline_once).references
     assert resumed.baseline.factor == resumed.alone.factor == 3 and len(machine.log) == 2
 
 
