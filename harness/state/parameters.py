@@ -1,6 +1,7 @@
 """The trainable parameters of a model, and where each of them lies in the flat vector that algorithms send."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import NamedTuple
 
 import torch
@@ -31,6 +32,19 @@ class Slot(NamedTuple):
 def trainable(model: nn.Module) -> dict[str, nn.Parameter]:
     """Return the parameters that require a gradient, by name. A tied parameter appears once, under its first name."""
     return {name: parameter for name, parameter in model.named_parameters() if parameter.requires_grad}
+
+
+@contextmanager
+def unfrozen(parameters: Iterable[torch.Tensor]) -> Iterator[None]:
+    """Let parameters take hooks and gradients in a block, even if the model has frozen them during the run."""
+    frozen = [parameter for parameter in parameters if not parameter.requires_grad]
+    for parameter in frozen:
+        parameter.requires_grad_(True)
+    try:
+        yield
+    finally:
+        for parameter in frozen:
+            parameter.requires_grad_(False)
 
 
 def flat_parameters(model: nn.Module) -> torch.Tensor:

@@ -19,6 +19,7 @@ from algorithms.parts.step.footprint import Footprint
 from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
 from harness.core.worker.observing.model_watch import ModelWatch
+from harness.state.parameters import unfrozen
 
 
 class ShardedParameters(LocalWeights):
@@ -135,10 +136,13 @@ class _UsedParameters:
         """Register hooks on parameters that are gathered for the first time. FSDP reuses these objects afterwards."""
         gathered = [parameter for parameter in self._unhooked if not isinstance(parameter.tensor, DTensor)]
         for parameter in gathered:
-            parameter.tensor.register_hook(
-                lambda grad, name=parameter.name: None if grad is None else self._used.add(name)
-            )
+            with unfrozen([parameter.tensor]):
+                parameter.tensor.register_hook(partial(self._note_gradient, parameter.name))
             self._unhooked.remove(parameter)
+
+    def _note_gradient(self, name: str, gradient: torch.Tensor | None) -> None:
+        if gradient is not None:
+            self._used.add(name)
 
 
 def _watch_blocks(watch: ModelWatch, root: nn.Module, groups: Sequence[dist.ProcessGroup]) -> None:

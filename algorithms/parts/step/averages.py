@@ -22,7 +22,7 @@ from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
 from harness.state.buffers import is_statistic
-from harness.state.parameters import trainable
+from harness.state.parameters import trainable, unfrozen
 
 
 def passes_then_average(
@@ -129,7 +129,8 @@ def passes_through(
         # autograd, which runs DDP's hooks and changes no value. DDP's own `find_unused_parameters` would cost every
         # model a search of the graph and one more all-reduce.
         marked = unused.mark()
-        torch.autograd.backward(awaited, [torch.full_like(parameter, MARK) for parameter in awaited])
+        with unfrozen(awaited):
+            torch.autograd.backward(awaited, [torch.full_like(parameter, MARK) for parameter in awaited])
         return marked
 
     if worker.state.is_resumed:  # DDP rebuilds its buckets after its first step, which changes the order of sums

@@ -224,6 +224,8 @@ def _keep_attributes(models: Sequence[nn.Module]) -> Iterator[None]:
     with ExitStack() as stack:
         for model in models:
             stack.enter_context(KeptAttributes(list_owners(model, "model"), tensors_too=False))
+            for parameter in trainable(model).values():  # a snapshot has values for these, even if a pass freezes them
+                stack.callback(parameter.requires_grad_, True)
             for module in model.modules():
                 if isinstance(module._buffers, dict):  # TorchScript's tables are no dicts
                     stack.callback(module._buffers.update, dict(module._buffers))
