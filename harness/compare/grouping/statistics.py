@@ -116,6 +116,29 @@ def widen_interval(interval: Interval, margin: float) -> Interval:
     return Interval(interval.value, interval.value / factor, interval.value * factor, interval.size)
 
 
+def widen_for_shared_baselines(interval: Interval, num_users: Sequence[int]) -> Interval:
+    """Return the interval of a mean of speedups, of which some have the same run as their baseline.
+
+    The luck of such a baseline is common to its speedups, so their spread does not show it, and their mean does not
+    average it out. Baselines are taken to vary as much as the other runs, which is all that a single one allows.
+
+    Args:
+        num_users: for each run of the baseline, the number of seeds whose speedups it has served.
+
+    >>> round(widen_for_shared_baselines(Interval(1.0, 0.5, 2.0, size=3), num_users=[3]).high, 9)
+    4.0
+    """
+    size = sum(num_users)
+    if not interval.is_known or max(num_users, default=1) == 1:
+        return interval
+    # Both variances are in units of that of one run's logarithm.
+    baselines_variance = sum((count / size) ** 2 for count in num_users)  # of the mean of the baselines
+    true_variance = 1 / size + baselines_variance
+    shown_variance = 1 / size + (1 - baselines_variance) / (size - 1)
+    factor = _exp(math.log(interval.high / interval.value) * math.sqrt(true_variance / shown_variance))
+    return Interval(interval.value, interval.value / factor, interval.value * factor, interval.size)
+
+
 def spread(values: Sequence[float]) -> float | None:
     """Return the relative spread of runs: the standard deviation of their logarithms; None for one run."""
     if len(values) < 2:

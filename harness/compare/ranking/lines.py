@@ -1,6 +1,7 @@
 """The results of one cell: its time, its speedups, and the reasons to doubt them."""
 
 import math
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
@@ -8,7 +9,7 @@ from statistics import fmean
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.quantities import QUANTITIES, quantity, shares, value
-from harness.compare.grouping.statistics import Interval, Reach, widen_interval
+from harness.compare.grouping.statistics import Interval, Reach, widen_for_shared_baselines, widen_interval
 from harness.compare.reading.run import ComparedRun
 from harness.target import LOSS, ROUGH, has_ended_too_soon, is_rough
 from harness.terminal.caveats import NO_EXCHANGE, Caveat, list_caveats
@@ -275,5 +276,6 @@ def _average_speedups(cell: Cell, keys: Mapping[str, str]) -> dict[str, Interval
                 margins.append(run.summary[f"{key}_high"] / run.summary[key] - 1)
         if cell.has_one_seed and any(margins):
             speedup = widen_interval(speedup, fmean(margins))
-        speedups[name] = speedup
+        partners = {run.repetition: run.baseline.repetition for run in cell.runs if run.baseline and key in run.summary}
+        speedups[name] = widen_for_shared_baselines(speedup, list(Counter(partners.values()).values()))
     return speedups

@@ -16,6 +16,7 @@ from harness.compare.grouping.statistics import (
     ratio,
     spread,
     student,
+    widen_for_shared_baselines,
 )
 
 TRIALS = 1500
@@ -32,6 +33,20 @@ def test_intervals_contain_the_true_mean_in_95_of_100_cases(seeds):
     rng = random.Random(seeds)
     share = coverage(lambda: geometric_mean([[3.0 * rng.lognormvariate(0, 0.2)] for _ in range(seeds)]), truth=3.0)
     assert 0.93 < share < 0.97  # 3.5 standard deviations of a share over so many trials
+
+
+@pytest.mark.parametrize("num_users", [[3], [5], [2, 1], [2, 2, 2], [1, 1, 1]], ids=str)
+def test_intervals_of_speedups_that_share_baselines_contain_the_truth_as_often(num_users):
+    rng = random.Random(0)
+
+    def draw():
+        speedups = []
+        for count in num_users:
+            baseline_s = 6.0 * rng.lognormvariate(0, 0.2)
+            speedups += [[baseline_s / (2.0 * rng.lognormvariate(0, 0.2))] for _ in range(count)]
+        return widen_for_shared_baselines(geometric_mean(speedups), num_users)
+
+    assert 0.92 < coverage(draw, truth=3.0) < 0.97  # Student's t is only approximate for such a mixture
 
 
 def test_a_percentile_bootstrap_of_three_seeds_covers_the_truth_too_seldom():

@@ -50,6 +50,16 @@ def test_several_seeds_that_the_best_baseline_setting_lacks_keep_its_spread(tmp_
     assert [epochs[f"0.2-{seed}"] for seed in (3, 4, 5)] == [1, 3, 2]
 
 
+def test_a_baseline_that_serves_several_seeds_widens_their_interval(tmp_path):
+    baseline = write_baseline(tmp_path, "sgd", curve(2), seed=0)
+    for seed, epochs in enumerate([2, 3, 4]):
+        write_trained(tmp_path / "sweep" / str(seed), "gossip", curve(epochs), baseline, seed=seed)
+    (line,) = table_of(tmp_path / "sweep").lines
+    speedup = line.speedups["time_to_target"]
+    # The mean of three runs and their one baseline have four times the variance of that mean alone.
+    assert speedup.high / speedup.value == pytest.approx((line.time.high / line.time.value) ** 2)
+
+
 def test_seeds_of_a_baseline_setting_are_pooled_whatever_their_budgets(tmp_path):
     sweep = write_sweep(tmp_path, {0.1: [3, 3]})
     for seed in (0, 1):
