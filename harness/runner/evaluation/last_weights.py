@@ -2,7 +2,7 @@
 
 A run that has saved a checkpoint has that instead. Workers that evaluate send no snapshots, so they write their model
 themselves at each evaluation (`harness/core/worker/observing/evaluating_observer.py`). Such weights are deleted at the
-first checkpoint, and moved aside when a resume starts the run again, so that they never hide a later result.
+first checkpoint, and moved aside when the run is resumed, so that they never hide a later result.
 """
 
 import shutil

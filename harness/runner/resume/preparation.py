@@ -72,7 +72,8 @@ def prepare_resume(
     notes += _describe_changes(resume)
 
     # Remove what the run has saved after that checkpoint.
-    if folder.latest() is None and (aside := set_weights_aside(record.directory)):
+    aside = set_weights_aside(record.directory)  # they would pass for the result if the run is stopped again
+    if aside:
         notes.append(f"the weights of the earlier attempt are moved to {shown(aside)}")
     notes += _go_back(resume)
     if edited and start is None:  # the run starts again, and its baselines may have read the earlier content

@@ -123,6 +123,17 @@ def test_they_do_not_hide_the_checkpoint_of_a_resumed_run(tmp_path):
 
 
 @pytest.mark.slow
+def test_a_stopped_extension_does_not_keep_the_weights_of_the_finished_run_as_its_result(tmp_path):
+    write_study(tmp_path, CODE)
+    settings = RUN.replace("budget.epochs=4", "budget.epochs=1 hardware=sim_ethernet checkpoint.every_epochs=1")
+    assert command(*CHOICES, *settings.split(), "checkpoint.keep=1", cwd=tmp_path).returncode == 0
+    finished = (tmp_path / "run/model.safetensors").read_bytes()
+    assert command("resume=run", "budget.epochs=8", cwd=tmp_path, CRASH="1").returncode == 1
+    assert not (tmp_path / "run/model.safetensors").exists()
+    assert (tmp_path / "run/weights-aside-1/model.safetensors").read_bytes() == finished
+
+
+@pytest.mark.slow
 def test_a_resumed_sweep_moves_them_aside_when_it_starts_a_job_again(tmp_path):
     write_study(tmp_path, CODE)
     settings = RUN.replace("hydra.run.dir=run", "hardware=sim_ethernet")
