@@ -12,7 +12,7 @@ samples more often. A single worker has all samples.
 
 So a sample of a small shard counts more than one of a large shard, while `train/loss` pools them all. With
 `weights: size` training minimises that pooled loss (harness/core/worker/samples/size_weights.py). That is the default
-for unequal shards if gradients are averaged in every step (harness/runner/defaults/placement.py).
+for unequal shards (harness/runner/defaults/placement.py).
 """
 
 from abc import abstractmethod

@@ -8,13 +8,7 @@ from harness.runner.checks import Findings
 from harness.runner.data_turns import find_half_written_file, warn_about_unfinished_files
 from harness.runner.program.stream_division import is_divided
 from harness.runner.setup import Setup
-from harness.runner.shard_sizes import (
-    BY_SIZE,
-    averages_gradients,
-    blame_unequal_shards,
-    find_obstacle,
-    list_shard_sizes,
-)
+from harness.runner.shard_sizes import BY_SIZE, averages_gradients, find_obstacle, list_shard_sizes
 from harness.runner.users import note_numbers_of_users
 from harness.sampling.local_policies import LocalData
 from harness.sampling.splits import Split
@@ -76,10 +70,9 @@ def check_shares(setup: Setup) -> list[str]:
 
 
 def check_shard_sizes(setup: Setup) -> list[str]:
-    """Refuse `data.weights=size` where it cannot work, and return a warning if the sizes of the shards matter."""
+    """Refuse `data.weights=size` where it cannot work, and return a warning if it lengthens some steps much."""
     if not setup.data.weighs_by_size:
-        blame = blame_unequal_shards(setup)
-        return [blame] if blame else []
+        return []
     if is_divided(setup):
         raise UserError(f"{BY_SIZE} needs the sizes of the shards, which a stream lacks: set data.weights=equal")
     sizes = list_shard_sizes(setup)

@@ -1,4 +1,4 @@
-"""Workers with shards of unequal sizes say so, and minimise the pooled loss if they are weighted by size."""
+"""Workers with shards of unequal sizes minimise the pooled loss, or the user has to choose equal weights."""
 
 from collections import OrderedDict
 
@@ -78,8 +78,7 @@ def execute(run):
 def test_synchronous_steps_follow_the_gradient_of_the_pooled_loss(overrides):
     if "hardware=cpu" in overrides:  # the second worker has three users, and takes all their samples in each batch
         overrides += " algorithm.batch_size=16"
-    chosen = [BY_SIZE] if "local_sgd" in overrides else []  # the others average gradients, and have it by default
-    first, last = train(*overrides.split(), *chosen, "budget.steps=3")
+    first, last = train(*overrides.split(), "budget.steps=3")
     expected = first
     for _ in range(3):
         expected = expected - 0.02 * 2 * (expected - POOLED)
@@ -101,7 +100,7 @@ def test_synchronous_steps_follow_the_gradient_of_the_pooled_loss(overrides):
     ],
 )
 def test_other_algorithms_end_near_the_pooled_optimum(overrides):
-    _, last = train(*overrides.split(), BY_SIZE, "budget.epochs=40", "hardware/compute=fixed")
+    _, last = train(*overrides.split(), "budget.epochs=40", "hardware/compute=fixed")
     # Equal weights end 0.8 away. A constant rate and stale or local steps leave a part of that.
     assert float(last) == pytest.approx(POOLED, abs=0.15)
 
@@ -141,9 +140,18 @@ def test_a_resumed_run_keeps_its_weights(tmp_path):
     assert resumed.summary["train/loss"] == whole.summary["train/loss"]
 
 
-def test_unequal_shards_are_noted_and_blamed_instead_of_the_rate():
-    run, notes = checked(*command("algorithm=gossip"))
-    assert any("4 to 24 samples" in note and note.endswith(f"set {BY_SIZE}") for note in notes)
+@pytest.mark.parametrize(
+    "chosen", ["algorithm=diloco", "algorithm=gossip algorithm/optimizer=adam", "algorithm/combining=median"]
+)
+def test_unequal_shards_that_weights_cannot_correct_need_a_setting(chosen):
+    overrides = command("algorithm=all_reduce", *chosen.split())
+    with pytest.raises(UserError, match=r"4 to 24 samples.*or set data\.weights=equal"):
+        setup(*overrides)
+    assert not setup(*overrides, "data.weights=equal").data.weighs_by_size
+
+
+def test_equal_weights_of_unequal_shards_are_blamed_instead_of_the_rate():
+    run = setup(*command("algorithm=gossip", "data.weights=equal"))
     summary = {"stat/efficiency_ratio": 0.25}
     assert BY_SIZE in warn_about_efficiency(run, summary).text
     advice = revise_target_advice(Advice("try a larger algorithm.learning_rate"), run)
@@ -153,13 +161,14 @@ def test_unequal_shards_are_noted_and_blamed_instead_of_the_rate():
 
 @pytest.mark.parametrize("override", ["algorithm=all_reduce", "data=sharded", "hardware.num_workers=1"])
 def test_nothing_is_noted_where_sizes_do_not_matter(override):
-    assert not [note for note in checked(*command("algorithm=gossip", override))[1] if "shard" in note]
+    notes = checked(*command("algorithm=gossip", "algorithm/optimizer=adam", override))[1]
+    assert not [note for note in notes if "shard" in note]
 
 
-@pytest.mark.parametrize("override", ["data.weights=equal", "algorithm/combining=median", "algorithm=gossip"])
-def test_default_weights_give_way_and_leave_the_problem_and_the_baseline_as_they_are(override):
-    weighted = setup(*command("algorithm=all_reduce"))
-    equal = setup(*command("algorithm=all_reduce", override))
+@pytest.mark.parametrize("algorithm", ["algorithm=all_reduce", "algorithm=gossip"])
+def test_default_weights_give_way_and_leave_the_problem_and_the_baseline_as_they_are(algorithm):
+    weighted = setup(*command(algorithm))
+    equal = setup(*command(algorithm, "data.weights=equal"))
     assert weighted.data.weighs_by_size and not equal.data.weighs_by_size
     assert identify_problem(weighted) == identify_problem(equal)
     assert make_sequential(weighted).data == make_sequential(equal).data
