@@ -16,6 +16,7 @@ from omegaconf import DictConfig, OmegaConf, open_dict
 from harness.commands.sweeps.launchers import is_slurm
 from harness.commands.unneeded_devices import hide_devices_from_runs
 from harness.records.manifest import new_run_id
+from harness.runner.resume.unused_folder import note_new_folders_
 from harness.settings.arguments import is_override, of_hydra
 from harness.settings.folder_names import list_named_settings
 from harness.settings.mistakes import MISTAKES, say, sentence
@@ -52,12 +53,14 @@ class Report(Callback):
         """Ignore the settings that Hydra passes. Each job of a sweep reads them from `hydra.callbacks.report`."""
 
     def on_run_start(self, config: DictConfig, **kwargs: Any) -> None:
-        """Hide unneeded GPUs, and give a folder that is named by settings the values that the run will use."""
+        """Hide unneeded GPUs, fill in the settings that name the run's folder, and note which folders are new."""
         if self.owns_process:
             hide_devices_from_runs([], lambda _: config)
         if list_named_settings(config, "hydra.run.dir"):
             with suppress(Exception):  # the run builds the same components, and reports the error
                 name_folder_(config, "hydra.run.dir")
+        with suppress(*MISTAKES):  # Hydra resolves the same name next, and reports the error
+            note_new_folders_(config)
 
     def on_job_end(self, config: DictConfig, job_return: JobReturn, **kwargs: Any) -> None:
         """Print the error of a failed run, after the worker's own traceback. Jobs of a sweep write it to their log."""
