@@ -28,7 +28,7 @@ target:
   loss: ${problem.target_loss}  # loss to reach; null for none
   metric: train/loss  # the metric that is to reach the target, such as eval/loss or eval/accuracy
   value: null  # value to reach, for any metric; null for target.loss
-  mode: auto  # min if the metric is to fall, max if it is to rise; auto goes by its name
+  mode: auto  # min if the metric is to fall, max if it is to rise; auto for a built-in metric or one of torchmetrics
   resolution: 0.1  # the spacing of the extra evaluations that locate the target, as a fraction of the samples so far; null for none
 evaluate_on: auto  # who evaluates and saves the model: workers, on their devices and shards, or main, from snapshots and on the first GPU of the run; auto: workers if it is large, or if main cannot use their GPU
 evaluate_replicas: false  # in a decentralised run, also evaluate each replica's own model, and report the mean and the worst

@@ -7,7 +7,6 @@ No crossing counts if the run collapses later: it blows up, or ends half of the 
 """
 
 import math
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from statistics import median_low
@@ -36,22 +35,21 @@ CROSSING_KEYS += ("target/uncertainty_frac", "stat/epochs_to_target", "stat/step
 KEYS: tuple[str, ...] = ("target/value", "target/metric", "target/mode", "target/reached", "target/lost")
 KEYS += ("target/advice", *CROSSING_KEYS)
 
-_RISING = re.compile(  # a name with one of these words, or ending like "top5", but without "loss" or "error"
-    r"(?!.*(loss|error)).*(^|[/_])"
-    r"((acc|accuracy|auc|auroc|bleu|f1|m?iou|mcc|precision|recall|r2|reward)(_|$)|(?<!err_)top_?\d+$)"
-)
+Mode = Literal["min", "max"]  # whether a metric should fall or rise
+# The metrics that the built-in problems report, each after `train/` or `eval/`.
+_MODES: dict[str, Mode] = {"loss": "min", "accuracy": "max", "rmse": "min", "bits_per_character": "min"}
 _AXES = ("time/run_s", "progress/sample", "progress/epoch", "progress/update", "progress/sent_bytes")
 
 _Row = Mapping[str, Any]
 
 
-def is_rising(metric: str) -> bool:
-    """Return whether the name of a metric suggests that larger values are better.
+def get_built_in_mode(metric: str) -> Mode | None:
+    """Return the direction of a metric that Twinclock defines itself; None for any other.
 
-    >>> [is_rising(name) for name in ("eval/top1", "eval/mcc", "eval/top1_err", "eval/err_top5", "eval/loss")]
-    [True, True, False, False, False]
+    >>> [get_built_in_mode(name) for name in ("train/loss", "eval/accuracy", "eval/dice")]
+    ['min', 'max', None]
     """
-    return _RISING.match(metric) is not None
+    return _MODES.get(metric.rpartition("/")[2])
 
 
 @dataclass(frozen=True)
@@ -62,7 +60,7 @@ class Target(Component):
         loss: the value to reach if `metric` is a loss and `value` is None; None for no target.
         metric: a key of the problem's `evaluate`. Without a value to reach, runs are still compared by this metric.
         value: the value to reach, for any metric.
-        mode: whether the metric should fall (`min`) or rise (`max`); `auto` decides by its name.
+        mode: whether the metric should fall (`min`) or rise (`max`); `auto` if the metric is a built-in one.
         resolution: the spacing of probes, as a fraction of the samples so far; None for no probes.
     """
 
@@ -101,7 +99,12 @@ class Target(Component):
     @property
     def rises(self) -> bool:
         """Whether larger values of the metric are better."""
-        return self.mode == "max" or (self.mode == "auto" and is_rising(self.metric))
+        return self.known_mode == "max"
+
+    @property
+    def known_mode(self) -> Mode | None:
+        """The direction that `mode` or a built-in metric gives; None if nobody has stated one."""
+        return get_built_in_mode(self.metric) if self.mode == "auto" else self.mode
 
     def __str__(self) -> str:
         relation = ">=" if self.rises else "<="

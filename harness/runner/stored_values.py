@@ -48,7 +48,8 @@ def restore_values_(
             continue
         stored, composed = _align_settings(manifest, group, config, setup)
         for change in list(_find_changes(group, stored, composed, get_component(setup, group), config)):
-            if not is_exempt(change.key):
+            is_of_other_metric = change.key == "target.mode" and stored["metric"] != config.target.metric
+            if not (is_exempt(change.key) or is_of_other_metric):
                 OmegaConf.update(config, change.key, change.stored, merge=False, force_add=True)
                 restored.append(change)
     return restored

@@ -7,7 +7,7 @@ far, so it needs no checkpoint.
 
 A scheduler with a `metric`, such as `ReduceLROnPlateau`, steps after each evaluation of the model, and these take place
 after each `interval`. All workers wait for them, and checkpoints hold their values (harness/core/program/feedback.py).
-If `mode` is left out, it follows from the metric's name.
+`mode` may be left out for a built-in metric, or for one that states its direction, as those of torchmetrics do.
 
 If the outermost scheduler lacks `total_steps`, `T_max`, `num_training_steps` or `steps_per_epoch`, it follows the
 budget. Without `max_lr` it peaks at `algorithm.learning_rate`. With `max_lr`, `OneCycleLR` ignores the learning rate
@@ -42,11 +42,11 @@ from algorithms.parts.optimizers.scheduled_rate import GroupRate, ScheduledRate
 from algorithms.parts.optimizers.schedules import Schedule
 from harness.core.program.feedback import Evaluations
 from harness.errors import UserError, require
+from harness.problems.named.directions import find_mode
 from harness.problems.named.targets import imported, make, make_function, reported
 from harness.problems.outline import shapes_of
 from harness.rules import optional
 from harness.signatures import read_signature
-from harness.target import is_rising
 lazy from algorithms.base import Algorithm
 lazy from harness.core.worker import Worker
 lazy from harness.problems.base import Problem
@@ -87,6 +87,11 @@ class TorchSchedule(Schedule):
     @override
     def follows_budget(self) -> bool:
         return bool(self.lengths_left_out()) or bool(_PERCENT.search(str(self.options)))
+
+    @property
+    def lacks_mode(self) -> bool:
+        """Whether the scheduler takes the direction of its metric, and `options` does not give it."""
+        return bool(self.metric) and "mode" in _inspect_parameters(self.name) and self.options.get("mode") is None
 
     def lengths_left_out(self) -> list[str]:
         """Return the scheduler's arguments for the length of the run that `options` does not set."""
@@ -156,6 +161,7 @@ class Scheduler:
         self, schedule: TorchSchedule, algorithm: Algorithm, problem: Problem, step_samples: int, budget: int
     ) -> None:
         self._schedule = schedule
+        self._mode = find_mode(problem, schedule.metric or "") if schedule.lacks_mode else None
         self._learning_rate = algorithm.learning_rate
         self._optimizer = algorithm.known_settings.optimizer or PlainSGD(0.0)
         self._shapes: Mapping[str, torch.Size] = {"": torch.Size([1])}  # one element, unless groups or shapes matter
@@ -221,7 +227,7 @@ class Scheduler:
         options = schedule.options | dict.fromkeys(schedule.lengths_left_out(), self.steps)
         defaults: dict[str, Any] = {"max_lr": [group["lr"] for group in optimizer.param_groups]}
         defaults["steps_per_epoch"] = self._epoch_steps
-        if schedule.metric and is_rising(schedule.metric):
+        if self._mode == "max":
             defaults["mode"] = "max"
         left_out = [key for key in defaults if options.get(key) is None]
         options |= {key: defaults[key] for key in left_out if key in _inspect_parameters(schedule.name)}

@@ -22,6 +22,6 @@ def start(config: DictConfig) -> float:
     key = config.objective
     with keep_runs_together(config):
         if Invocation.current().is_job:
-            check_direction(config, Invocation.current().direction)
+            check_direction(config, Invocation.current())
             return run_job(config, key, raises=Report.hands_on, as_rank=partial(run_as_rank, config))
         return read_objective(run_config(config), key)

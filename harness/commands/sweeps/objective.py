@@ -11,9 +11,12 @@ from omegaconf import DictConfig, OmegaConf
 from harness.commands.sweeps.saved import list_params
 from harness.errors import UserError
 from harness.records.metrics import Summary
+from harness.settings.arguments import read_setting_key
+from harness.settings.defaults import Defaults
+from harness.settings.from_environment import as_written
 from harness.settings.invocation import Invocation
 from harness.settings.varied import parsed, settings_of
-from harness.target import BLEW_UP, is_rising
+from harness.target import BLEW_UP, get_built_in_mode
 
 DEFAULT = "target/time_s"
 NEEDS_TARGET = (  # keys that exist only if the run and its baseline reached the target
@@ -24,31 +27,37 @@ NEEDS_TARGET = (  # keys that exist only if the run and its baseline reached the
     "stat/efficiency_ratio",
     "speedup/time_to_target",
 )
-_BEST_AT = {  # the metrics whose direction is known
-    "maximize": r"speedup/(time_to_\w+|throughput|self|parallel_efficiency)|stat/efficiency\w+"
-    r"|eval/(accuracy|acc|top[15]|f1|auc|r2|precision|recall)"
+_DIRECTION = "hydra.sweeper.direction"
+_BEST_AT = {  # the directions of the summary's own keys
+    "max": r"speedup/(time_to_\w+|throughput|self|parallel_efficiency)|stat/efficiency\w+"
     r"|(perf|target|predicted)/\w+_per_s(_per_device)?|predicted/mfu|goodput/frac",
-    "minimize": r"(train/|eval/|search/best_)loss|eval/(rmse|bits_per_character)|stat/\w+_to_target"
-    r"|target/time_s|time/run_s|perf/time_per_epoch_s|predicted/step_s",
+    "min": r"search/best_loss|stat/\w+_to_target|target/time_s|time/run_s|perf/time_per_epoch_s|predicted/step_s",
 }
 
 
-def check_direction(config: DictConfig, direction: object) -> None:
-    """Raise a UserError if a sweeper with this direction would search for the worst value of the objective."""
+def check_direction(config: DictConfig, invocation: Invocation) -> None:
+    """Raise a UserError if a sweeper would search for the worst value of the objective, or nobody knows its best."""
+    direction = invocation.direction  # a text, or an enum
+    if direction is None:
+        return
     key = str(config.objective)
-    right_direction = ""  # stays empty for an unknown metric, which is never refused
-    for name, pattern in _BEST_AT.items():
-        if re.fullmatch(pattern, key):
-            right_direction = name
-    if key == config.target.get("metric"):  # the target and the search must agree on what is better
-        if config.target.get("mode") in ("min", "max"):
-            right_direction = f"{config.target.mode}imize"
-        elif is_rising(key):
-            right_direction = "maximize"
-    if direction is not None and right_direction and right_direction not in str(direction):  # a text, or an enum
-        setting = f"hydra.sweeper.direction={getattr(direction, 'name', direction)}"
-        fix = f"use hydra.sweeper.direction={right_direction}"
-        raise UserError(f"{setting} would search for the worst value of objective={key}: {fix}")
+    mode = next((name for name, pattern in _BEST_AT.items() if re.fullmatch(pattern, key)), get_built_in_mode(key))
+    if key == config.target.get("metric") and config.target.get("mode") in ("min", "max"):
+        mode = config.target.mode  # the target and the search must agree on what is better
+    if mode is not None and f"{mode}imize" not in str(direction):
+        setting = f"{_DIRECTION}={getattr(direction, 'name', direction)}"
+        raise UserError(f"{setting} would search for the worst value of objective={key}: use {_DIRECTION}={mode}imize")
+    is_users_metric = mode is None and key.startswith(("train/", "eval/"))
+    if is_users_metric and "maximize" not in str(direction) and not _is_direction_given(config, invocation):
+        fix = f"set {_DIRECTION}=minimize or {_DIRECTION}=maximize"
+        raise UserError(f"objective={key} does not state whether it should fall or rise: {fix}")
+
+
+def _is_direction_given(config: DictConfig, invocation: Invocation) -> bool:
+    """Return whether the user has typed or written the sweeper's direction. Optuna minimises by default."""
+    is_typed = _DIRECTION in map(read_setting_key, as_written(invocation.hydra.overrides.hydra))
+    has_own_sweeper = invocation.choices.get("hydra/sweeper") != "optuna"
+    return is_typed or has_own_sweeper or Defaults(config, invocation).is_chosen(_DIRECTION)
 
 
 def discard_empty_search(sweep: DictConfig, has_finished_jobs: bool) -> str:

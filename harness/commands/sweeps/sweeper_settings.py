@@ -17,6 +17,7 @@ from omegaconf import DictConfig, OmegaConf
 from harness.commands.sweeps.saved import KEY, list_params, list_task_overrides
 from harness.errors import UserError
 from harness.settings.arguments import without_settings_of_swept
+from harness.settings.invocation import Invocation
 from harness.settings.mistakes import MISTAKES
 from harness.settings.outside_hydra import load_command
 from harness.settings.users_files import list_values
@@ -58,10 +59,9 @@ def check_sweeper_settings(arguments: Sequence[str]) -> None:
         for combination in itertools.product(*groups_to_split.values()):
             lines.append(choose_wording(f"{typed('run')} {shlex.join([*common, *combination])}", "sweep", combination))
         raise UserError("\n  ".join(lines))
-    direction = sweep.hydra.sweeper.get("direction")
     # A swept option may replace the default objective, and then each job checks its own.
-    if direction and sweep.get("objective", DEFAULT) != DEFAULT:
-        check_direction(sweep, direction)
+    if sweep.hydra.sweeper.get("direction") and sweep.get("objective", DEFAULT) != DEFAULT:
+        check_direction(sweep, Invocation(sweep))
 
 
 def _find_ignored_setting(arguments: Sequence[str], in_effect: Mapping[str, Any], typed_keys: Container[str]) -> str:

@@ -108,7 +108,7 @@ def _leave_without_target(runs: Sequence[ComparedRun], obstacle: str) -> list[Co
 
 
 def _describe_lack_of_progress(goal: Target) -> str:
-    """Return why no row counts. The direction of a metric is only guessed from its name, so that may be the cause."""
+    """Return why no row counts. The runs may have had the wrong direction of their metric."""
     if goal.is_on_training_loss:
         return "the loss has hardly fallen"
     if goal.rises:

@@ -123,9 +123,13 @@ def _resolve_target(requested: Wanted, run_target: Target, option: str) -> Targe
         fix = "such as 0.5 or 'eval/accuracy>=0.9', in quotes for the shell"
         raise UserError(f"{option}{requested} must be a number, or a metric with its bound, {fix}")
     metric, relation, _ = match.groups()
-    if metric:
-        return Target(loss=None, metric=metric, value=level, mode=_MODES[relation[0]])  # "<=" counts as "<"
-    return replace(run_target, value=level)
+    if not metric or (relation == "=" and metric == run_target.metric):
+        return replace(run_target, value=level)
+    target = Target(loss=None, metric=metric, value=level, mode=_MODES[relation[0]])  # "<=" counts as "<"
+    if target.known_mode is None:
+        fix = f"write '{metric}<={match[3]}' or '{metric}>={match[3]}'"
+        raise UserError(f"{option}{requested} does not state whether the metric should fall or rise: {fix}")
+    return target
 
 
 def _identify_target(target: Target) -> tuple:

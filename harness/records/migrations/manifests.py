@@ -3,6 +3,7 @@
 A new setting needs no step. A run that lacks it gets the default of its class (`harness/records/class_defaults.py`).
 """
 
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -13,7 +14,7 @@ from harness.records.migrations import formats, unrecorded_defaults
 from harness.records.migrations.formats import MANIFEST_FORMAT, Release, check_format, make_read_error, read_release
 from harness.records.migrations.names import rename_classes_
 from harness.records.secret_values import hide_arguments, hide_value, write_placeholder
-from harness.target import LOSS
+from harness.target import LOSS, get_built_in_mode
 
 type Manifest = dict[str, Any]
 
@@ -40,6 +41,10 @@ _FIRST_SETTINGS = {"0.6": "patience", "0.5": "measured", "0.4": "loader", "0.3":
 _WITH_A_SERVER = tuple(
     f"algorithms.{module}."
     for module in ("async_diloco", "elastic_averaging", "fedbuff", "federated", "hyperparameter_search")
+)
+_RISING = re.compile(  # up to release 0.26, a metric with such a name was to rise, and any other was to fall
+    r"(?!.*(loss|error)).*(^|[/_])"
+    r"((acc|accuracy|auc|auroc|bleu|f1|m?iou|mcc|precision|recall|r2|reward)(_|$)|(?<!err_)top_?\d+$)"
 )
 
 
@@ -187,6 +192,13 @@ def _state_wrappers_and_first_scalar_(manifest: Manifest) -> None:
         manifest.setdefault("loss_choice", "first")
 
 
+def _state_target_mode_(manifest: Manifest) -> None:
+    """State the direction that the run has taken from the name of a user's metric."""
+    target = _get_sections(manifest).get("target", {})
+    if target.get("mode") == "auto" and get_built_in_mode(target["metric"]) is None:
+        target["mode"] = "max" if _RISING.match(target["metric"]) else "min"
+
+
 def _count_hosts_(manifest: Manifest) -> None:
     """State the number of hosts, which the run has only listed at its end."""
     if hosts := manifest.get("facts", {}).get("hosts"):
@@ -230,4 +242,5 @@ STEPS: tuple[tuple[Release, Callable[[Manifest], None]], ...] = (
     ((0, 22), _state_first_test_samples_),
     ((0, 22), _hide_secrets_),
     ((0, 23), _state_wrappers_and_first_scalar_),
+    ((0, 26), _state_target_mode_),
 )

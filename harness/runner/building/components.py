@@ -20,6 +20,7 @@ from harness.core.checkpoints.faults import Faults
 from harness.core.contract.loading import Loader
 from harness.errors import UnknownSetting, UserError
 from harness.problems.base import Problem
+from harness.problems.named.directions import find_mode
 from harness.records.tracking import DEFAULT_PROJECT, Tracking, WandB
 from harness.records.tracking.users_tracker import wrap_tracker
 from harness.runner.defaults import apply_rules_
@@ -120,6 +121,7 @@ def build_components(config: DictConfig, problem: Problem | None = None) -> Setu
     if run_settings["faults"].availability is not None:
         availability = _build_availability(config.faults.availability)
         run_settings["faults"] = replace(run_settings["faults"], availability=availability)
+    run_settings["target"] = _state_mode_(config, run_settings["target"], components["problem"])
     settings = instantiate(Settings, run_settings, "")
     if settings.weights.load is not None:
         path = Path(settings.weights.load).expanduser().absolute()
@@ -135,6 +137,15 @@ def build_components(config: DictConfig, problem: Problem | None = None) -> Setu
     setup = Setup(settings=settings, choices=choices, invocation=invocation, from_environment=variables, **components)
     setup = replace(setup, divided_totals=find_divided_totals(config))
     return _calibrate_hardware(setup, config) if is_calibrated(config.hardware) else setup
+
+
+def _state_mode_(config: DictConfig, target: Target, problem: Problem) -> Target:
+    """Give the target the direction that a user's metric states. `config` gets it too, for readers of the record."""
+    mode = None if target.known_mode else find_mode(problem, target.metric)
+    if mode is None:
+        return target
+    OmegaConf.update(config, "target.mode", mode)
+    return replace(target, mode=mode)
 
 
 def _adapt_problem(problem: Problem, settings: Settings) -> Problem:

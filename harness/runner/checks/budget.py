@@ -14,6 +14,9 @@ def check_budget(setup: Setup) -> list[str]:
     check_units(setup)
     check_metric(setup, "target.metric", setup.settings.target.metric)
     _check_typed_loss(setup)
+    if setup.settings.target.known_mode is None:
+        unknown = f"target.metric={setup.settings.target.metric} does not state whether it should fall or rise"
+        raise UserError(f"{unknown}: set target.mode=min or target.mode=max")
     if not budget.may_end_early:
         return []
     check_early_end(setup, why_no_early_end(setup))

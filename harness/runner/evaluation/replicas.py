@@ -8,14 +8,15 @@ from hardware.base import Execution
 from harness.core.contract.observation import Observation
 from harness.core.program.program import Program
 from harness.core.user_logs.logged import catch_logs
+from harness.problems.named.directions import find_mode
 from harness.records.metrics import Row
 from harness.runner.evaluation.snapshots import Point, join_snapshots
 from harness.runner.setup import Setup
-from harness.target import EXCHANGE, is_rising
+from harness.target import EXCHANGE
 
 
 def evaluate_replicas(setup: Setup, point: Point, evaluate: Callable[[Observation], Mapping[str, float]]) -> Row:
-    """Return the mean and the worst value of each metric over the replicas' own models."""
+    """Return the mean of each metric over the replicas' own models, and its worst value if its direction is known."""
     size = setup.preflight.replica_size  # the number of workers that hold one replica
     target = setup.settings.target
     alive = [snapshot for snapshot in point if not snapshot.has_died]
@@ -26,10 +27,11 @@ def evaluate_replicas(setup: Setup, point: Point, evaluate: Callable[[Observatio
     row = {}
     for key in replica_metrics[0]:
         values = [metrics[key] for metrics in replica_metrics]
-        rises = target.rises if key == target.metric else is_rising(key)  # whether larger values are better
+        mode = target.known_mode if key == target.metric else find_mode(setup.problem, key)
         name = key.replace("/", "_")
         row[f"replicas/mean_{name}"] = fmean(values)
-        row[f"replicas/worst_{name}"] = min(values) if rises else max(values)
+        if mode is not None:
+            row[f"replicas/worst_{name}"] = min(values) if mode == "max" else max(values)
     return row
 
 

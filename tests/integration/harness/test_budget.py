@@ -169,7 +169,7 @@ def test_a_run_that_reaches_its_target_and_leaves_it_again_gets_a_warning(last, 
     assert found.startswith("the run only passed through its target") == warns
 
 
-def test_the_direction_of_a_metric_follows_its_name_unless_it_is_set():
+def test_only_a_built_in_metric_has_a_direction_unless_it_is_set():
     names = "eval/accuracy", "eval/macro_f1", "eval/loss", "eval/rmse", "eval/bits_per_character", "eval/top5_error"
-    assert [Target(None, name, 0.5).rises for name in names] == [True, True, False, False, False, False]
+    assert [Target(None, name, 0.5).known_mode for name in names] == ["max", None, "min", "min", "min", None]
     assert Target(None, "eval/score", 0.5, "max").rises

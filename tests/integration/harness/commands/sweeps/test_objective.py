@@ -29,9 +29,7 @@ def in_empty_folder(tmp_path, monkeypatch):
         ("objective=eval/accuracy", "maximize"),
         ("objective=speedup/throughput hydra.sweeper.direction=minimize", "maximize"),
         ("objective=perf/samples_per_s hydra.sweeper.direction=[minimize]", "maximize"),
-        ("objective=eval/f1", "maximize"),
         ("experiment=mnist1d objective=eval/score target.metric=eval/score target.mode=max", "maximize"),
-        ("experiment=mnist1d objective=eval/mcc target.metric=eval/mcc", "maximize"),
         ("objective=eval/loss hydra.sweeper.direction=maximize", "minimize"),
     ],
 )
@@ -44,15 +42,26 @@ def test_a_direction_that_contradicts_the_objective_is_refused(words, needed):
 @pytest.mark.parametrize(
     "words",
     [
-        "objective=eval/score",
+        "objective=eval/score hydra.sweeper.direction=minimize",
         "objective=eval/score hydra.sweeper.direction=maximize",
-        "objective=eval/recall_gap",
         "experiment=mnist1d objective=eval/recall_gap target.metric=eval/recall_gap target.mode=min",
         "experiment=mnist1d objective=eval/precision target.metric=eval/precision target.mode=min",
     ],
 )
 def test_the_user_decides_the_direction_of_other_metrics(words):
     assert words.split()[0] in for_hydra(["-m", *SEARCH, *words.split()])
+
+
+@pytest.mark.parametrize("words", ["objective=eval/f1", "experiment=mnist1d objective=eval/dice seed=0,1"])
+def test_a_users_metric_is_not_minimised_by_default(words):
+    with pytest.raises(UserError, match=r"objective=eval/\w+ .* hydra.sweeper.direction=maximize"):
+        for_hydra(["-m", *SEARCH, *words.split()])
+
+
+def test_a_users_file_may_give_the_direction():
+    Path("study/experiment").mkdir(parents=True)
+    Path("study/experiment/mine.yaml").write_text("# @package _global_\nhydra: {sweeper: {direction: minimize}}\n")
+    assert for_hydra(["-m", "--config-dir", "study", *SEARCH, "experiment=mine", "objective=eval/gap", "seed=0,1"])
 
 
 @pytest.mark.slow(all_cases=True)
