@@ -42,7 +42,7 @@ from algorithms.parts.optimizers.scheduled_rate import GroupRate, ScheduledRate
 from algorithms.parts.optimizers.schedules import Schedule
 from harness.core.program.feedback import Evaluations
 from harness.errors import UserError, require
-from harness.problems.named.directions import find_mode
+from harness.problems.directions import find_mode
 from harness.problems.named.targets import imported, make, make_function, reported
 from harness.problems.outline import shapes_of
 from harness.rules import optional

@@ -1,4 +1,1 @@
-"""Objects that a problem's YAML file names by `_target_`: `targets` builds them, and `metrics` evaluates with them.
-
-`directions` says whether a metric should fall or rise.
-"""
+"""Objects that a problem's YAML file names by `_target_`: `targets` builds them, and `metrics` evaluates with them."""

@@ -20,7 +20,7 @@ from harness.core.checkpoints.faults import Faults
 from harness.core.contract.loading import Loader
 from harness.errors import UnknownSetting, UserError
 from harness.problems.base import Problem
-from harness.problems.named.directions import find_mode
+from harness.problems.directions import find_mode
 from harness.records.tracking import DEFAULT_PROJECT, Tracking, WandB
 from harness.records.tracking.users_tracker import wrap_tracker
 from harness.runner.defaults import apply_rules_

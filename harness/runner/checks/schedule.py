@@ -9,7 +9,7 @@ from algorithms.parts.optimizers.torch_schedulers import Scheduler, TorchSchedul
 from harness.core.worker.samples.index_sampler import CHUNK
 from harness.environment import sizes
 from harness.errors import UserError, require
-from harness.problems.named.directions import find_mode
+from harness.problems.directions import find_mode
 from harness.runner.checks import Findings
 from harness.runner.checks.budget import check_metric
 from harness.runner.evaluation.vanished_rate import TRIED_STEPS, describe_vanished_rate
@@ -74,7 +74,8 @@ def _check_evaluations(setup: Setup, schedule: TorchSchedule, scheduler: Schedul
     check_metric(setup, "algorithm.schedule.metric", schedule.metric or "")
     if schedule.lacks_mode and find_mode(setup.problem, schedule.metric or "") is None:
         unknown = f"algorithm.schedule.metric={schedule.metric} does not state whether it should fall or rise"
-        raise UserError(f"{unknown}: add +algorithm.schedule.options.mode=min or +algorithm.schedule.options.mode=max")
+        fix = "give the scheduler the argument mode, min or max, as +algorithm.schedule.options.mode=max does"
+        raise UserError(f"{unknown}: {fix}")
     most = sizes.OBSERVATIONS.most
     rule = f"must give at most {most:,} evaluations, not {scheduler.steps:,}: raise it, or set a lower budget.epochs"
     require(scheduler.steps <= most, "algorithm.schedule.interval", rule, schedule.interval)

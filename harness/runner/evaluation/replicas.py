@@ -8,7 +8,7 @@ from hardware.base import Execution
 from harness.core.contract.observation import Observation
 from harness.core.program.program import Program
 from harness.core.user_logs.logged import catch_logs
-from harness.problems.named.directions import find_mode
+from harness.problems.directions import find_mode
 from harness.records.metrics import Row
 from harness.runner.evaluation.snapshots import Point, join_snapshots
 from harness.runner.setup import Setup

@@ -12,7 +12,7 @@ from torch.utils.data import TensorDataset
 from algorithms.parts.optimizers.torch_schedulers import Scheduler
 from harness.compare.reading.targets import _resolve_target
 from harness.errors import UserError
-from harness.problems.named.directions import find_mode
+from harness.problems.directions import find_mode
 from harness.records.canonical import to_json
 from harness.records.manifest import manifest
 from harness.records.migrations.manifests import migrate_manifest_
