@@ -1,6 +1,5 @@
 """Combines the vectors of workers without a server: each gathers all messages, and applies the rule by itself."""
 
-import inspect
 from collections.abc import Iterator, Sequence
 from typing import override
 
@@ -57,20 +56,4 @@ def check_gathering(algorithm: object, num_replicas: int) -> list[str]:
     compression = getattr(algorithm, "compression", None)
     if isinstance(compression, Compression) and not rule.is_mean:
         compression.require_gathering()
-    notes = rule.check(num_replicas) if num_replicas > 1 else []
-    if rule.is_mean or _may_read_rule(type(algorithm)):
-        return notes
-    ignored = f"{type(algorithm).__name__} does not read self.combining, so algorithm/combining has no effect"
-    return [*notes, f"{ignored}: average with replica.averaging(self.compression, self.combining)"]
-
-
-def _may_read_rule(cls: type) -> bool:
-    """Guess from its bytecode whether an algorithm's class uses `combining`, to warn a user whose class ignores it."""
-    if "train" not in vars(cls):  # an inherited `train` is taken to use the rule
-        return True
-    names: set[str] = set()  # all attributes and globals that the class's methods mention
-    for member in vars(cls).values():
-        if inspect.isfunction(member) and not member.__name__.startswith("__"):  # `__init__` names every field
-            names.update(inspect.unwrap(member).__code__.co_names)
-    reads_rule = "combining" in names or "find_combining" in names
-    return reads_rule or "super" in names or "train" in names  # the last two may call a base class that reads it
+    return rule.check(num_replicas) if num_replicas > 1 else []

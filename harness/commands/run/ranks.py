@@ -2,6 +2,7 @@
 
 import atexit
 import os
+import sys
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -11,6 +12,8 @@ from omegaconf import DictConfig
 from hardware.real.world.world import assume_world
 from harness.commands.sweeps.launchers import find_tasks_world
 from harness.commands.sweeps.objective import get_worst_objective
+from harness.errors import UserError
+from harness.settings.build import target_class
 from harness.settings.invocation import Invocation
 lazy from hardware.real.world import follower, leader, world_store  # other runs need no world
 lazy from harness.commands.run.following import build_program
@@ -21,7 +24,7 @@ def run_as_rank(config: DictConfig, run: Callable[[], float]) -> float:
     world = find_tasks_world(Invocation.current().hydra)  # this task's rank, and the number of tasks in its job
     if world is None:  # submitit has not started this process
         return run()
-    if "torchrun" not in str(config.hardware.get("_target_")).lower():  # only that hardware trains on several tasks
+    if not _joins_world(config):  # only such hardware trains on several tasks
         with assume_world(replace(world, size=1)):  # the run is told that its task is the only one
             return run() if world.rank == 0 else get_worst_objective()
     objective = get_worst_objective()  # the other ranks have no result, and return this placeholder
@@ -36,3 +39,12 @@ def run_as_rank(config: DictConfig, run: Callable[[], float]) -> float:
                 leader.dismiss(world, status=0)  # let the other ranks end; a failure is recorded in the sweep's journal
     atexit.register(os._exit, 0)  # the exit handlers of libraries may wait for ranks that are gone
     return objective
+
+
+def _joins_world(config: DictConfig) -> bool:
+    """Return whether the class of the run's hardware declares that a launcher starts its workers."""
+    sys.path += [folder for folder in Invocation.current().config_dirs if folder not in sys.path]
+    try:
+        return bool(getattr(target_class(config.hardware, "hardware"), "joins_world", False))
+    except UserError, ImportError:  # the run builds the same class, and records the error
+        return False

@@ -12,10 +12,9 @@ from scipy.stats import trim_mean
 from simulated_ranks import execute, results
 from sparse_models import Mixed, make_problem
 
-from algorithms.all_reduce import AllReduce
 from algorithms.parts.combining import rules
 from algorithms.parts.combining.combiner import Combiner
-from algorithms.parts.combining.gathering import CombinedMessages, check_gathering
+from algorithms.parts.combining.gathering import CombinedMessages
 from harness.core.checkpoints.attempt import Attempt
 from harness.errors import UserError
 from harness.runner.identity import describe_run
@@ -310,17 +309,3 @@ def test_prediction_charges_for_the_rule(name):
         assert done.failure is None, done.failure
         steps_s.append(done.metrics["predicted/step_s"])
     assert steps_s[1] > steps_s[0]
-
-
-def test_a_subclass_whose_own_loop_ignores_the_rule_gets_a_note():
-    class Forgetful(AllReduce):
-        def train(self, worker, problem):
-            self.replica(worker, problem).averaging(self.compression)
-
-    class Mindful(AllReduce):
-        def train(self, worker, problem):
-            self.replica(worker, problem).averaging(self.compression, self.combining)
-
-    settings = vars(setup("algorithm=all_reduce", "algorithm/combining=median", "hardware=sim_ethernet").algorithm)
-    assert "Forgetful does not read self.combining" in check_gathering(Forgetful(**settings), 8)[0]
-    assert not check_gathering(Mindful(**settings), 8) and not check_gathering(AllReduce(**settings), 8)
