@@ -13,7 +13,7 @@ import math
 import os
 import platform
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -70,6 +70,7 @@ class Command:
     runs_dir: Path
     identity: Any  # everything that distinguishes this command from others, in plain types
     jobs: Sequence[LauncherJob]
+    earlier_identity: Any = field(default=None, repr=False)  # the identity with secrets, which stored jobs may have
 
     @property
     def is_repeated(self) -> bool:
@@ -95,7 +96,7 @@ class Command:
         for job in self.jobs:
             folders = self._read_folders(job) if job.is_script else {}  # in a script, a command may have several runs
             folders[name] = int(job.restarts) if math.isfinite(job.restarts) else 0  # any later start exceeds this 0
-            path = self._path(job)
+            path = self._path(job, self.identity)
             try:
                 path.parent.mkdir(parents=True, exist_ok=True)
                 aside = path.with_suffix(f".{os.getpid()}")
@@ -106,10 +107,12 @@ class Command:
 
     def _read_folders(self, job: LauncherJob) -> dict[str, int]:
         """Return the command's folders, oldest first, each with the job's restart count at its last use."""
+        path = self._path(job, self.identity)
         try:
-            return {name: int(count) for name, count in json.loads(self._path(job).read_text("utf-8")).items()}
+            text = (path if path.exists() else self._path(job, self.earlier_identity)).read_text("utf-8")
+            return {name: int(count) for name, count in json.loads(text).items()}
         except OSError, AttributeError, TypeError, ValueError:
             return {}
 
-    def _path(self, job: LauncherJob) -> Path:
-        return self.runs_dir / "jobs" / f"{digest([job.name, self.identity])}.json"
+    def _path(self, job: LauncherJob, identity: Any) -> Path:
+        return self.runs_dir / "jobs" / f"{digest([job.name, identity])}.json"

@@ -2,14 +2,16 @@
 
 `token=abc` becomes `token=${oc.env:TWINCLOCK_SECRET_1A2B3C4D}` before anything is written. The variable is named by a
 hash of its value, so every process gives a secret the same name. Workers and the jobs of a launcher inherit it.
+
+A value is a secret if its key is in one of the lists below, or if it has the form of a credential.
 """
 
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import lru_cache
-from typing import Any
+from typing import Any, Literal
 
 lazy from hydra.core.override_parser.overrides_parser import OverridesParser
 lazy from hydra.core.override_parser.types import ChoiceSweep, Override, Quote, QuotedString
@@ -24,21 +26,28 @@ _VARIABLE = re.compile(rf"{PREFIX}[0-9A-F]{{8}}")
 _REFERENCE = re.compile(
     rf"(?P<number>\$\{{oc\.decode:)?\$\\?\{{oc\.env\\?:(?P<name>{_VARIABLE.pattern})\\?\}}(?(1)\}})"
 )
+_KEYS = "(?:api|access|secret|private|account|auth|license|encryption|subscription|wandb|openai)_key"
+_TOKENS = "(?:access|auth|api|bearer|refresh|session|security|secret|hf|huggingface|hub|github|gitlab|wandb|bot)_token"
 _SECRET_KEY = re.compile(  # any value of these keys is a secret
     r"(?:.*_)?(?:password|passwd|pwd|db_pass|passphrase|secret|apikey|(?:access|auth|api)token|authorization"
-    r"|(?:api|access|secret|private|account|auth|license|encryption|subscription|wandb|openai)_key)"
+    rf"|{_KEYS}s?)"
 )
-_LOGIN_KEY = re.compile(r"(?:.*_)?(?:auth|credentials?)")  # these and tokens are secrets, unless harmless
+_LOGIN_KEY = re.compile(rf"token|(?:.*_)?(?:auth|credentials?|{_TOKENS}s?)")  # these are secrets, unless harmless
 _HARMLESS = re.compile(r"[A-Za-z]{1,8}|\W+|<.*>|\[.*\]|.*\.(?:json|ya?ml)")  # such as cls, |, <s>, [MASK] or a file
 _OTHER_KEY = re.compile(r"(?:.*_)?(?:key|pat)")  # it may name a column, so only a random value is a secret
-_RANDOM = re.compile(  # a long word, a UUID, or a key of Google's
-    r"(?=[a-z]{0,19}[A-Z\d])[A-Za-z\d]{20}|[\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}|AIza[\w-]{35}"
+_RANDOM = re.compile(  # a long word, or a UUID
+    r"(?=[a-z]{0,19}[A-Z\d])[A-Za-z\d]{20}|[\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}"
 )
 _PASS_KEY = re.compile(r"(?:.*_)?pass")  # it may be `forward_pass`, so only a value with a digit is a secret
-_TOKEN_KEY = re.compile(r"(?:(?P<kind>.*)_)?token")
-_OF_TOKENIZERS = re.compile(  # the words that make a key such as `pad_token` name a piece of text
-    "pad|padding|bos|eos|sos|eot|eod|unk|unknown|oov|sep|separator|cls|class|mask|blank|start|begin|end|stop|special"
-    "|image|video|audio|first|last|next|prefix|suffix|prompt|pooling|placeholder|null|space|newline|per"
+# Only a value like a credential is a secret under another `*_token`, or under a key such as `hf_token_read`.
+_SIMILAR_KEY = re.compile(rf".*_token|(?:.*_)?(?:(?:password|{_KEYS}|{_TOKENS})_\w+|passwords|secrets)")
+_SPECIAL_TOKEN = re.compile(r"(?:.*_)?(?:bos|eos|unk|sep|pad|cls|mask)_token")  # the special tokens of any tokenizer
+_CREDENTIAL = re.compile(r"(?=.*\d)\S{6,}|\S{16,}|hf_\w+")  # it has no spaces, and has a digit or is long
+_TEXT_OR_PATH = re.compile(r"[a-z_]+_\d{1,2}|\S*:|[/.~].*|.*\.[a-z]{2,4}")  # such as extra_id_0, Step1: or keys.txt
+_KNOWN_FORM = re.compile(  # the tokens of some services are secrets under any key, and within any text
+    r"(?<![\w-])(?:hf_[A-Za-z\d]{30,}|gh[opsru]_\w{30,}|github_pat_\w{30,}|glpat-[\w-]{20,}|wandb_v1_\w{30,}"
+    r"|sk-(?:proj-|ant-|(?=[A-Za-z\d]{30}))[\w-]{20,}|xox[abprs]-[\w-]{20,}|A[KS]IA[A-Z\d]{16}\b|AIza[\w-]{35}"
+    r"|eyJ[\w-]{8,}\.eyJ[\w-]{8,}\.[\w-]{8,})"
 )
 _INTERPOLATION = r"\$\{[^}]*\}"
 _IN_TEXT = (  # each pattern matches what precedes a secret, and then the secret
@@ -59,45 +68,64 @@ def is_secret(key: str, value: str) -> bool:
 
     >>> [is_secret(key, "abc123") for key in ["problem.token", "apiKey", "max_tokens", "pad_token", "label_key"]]
     [True, True, False, False, False]
-    >>> is_secret("password", "cat"), is_secret("readout_token", "cls"), is_secret("key", "0123456789abcdef" * 2)
+    >>> is_secret("password", "cat"), is_secret("answer_token", "Answer:"), is_secret("key", "0123456789abcdef" * 2)
     (True, False, True)
     """
     name = _spell_name(key)
-    if not _may_name_secret(key):
-        return False
-    if _SECRET_KEY.fullmatch(name):
-        return True
-    if _PASS_KEY.fullmatch(name):
-        return any(map(str.isdigit, value))
-    return bool(_RANDOM.search(value)) if _OTHER_KEY.fullmatch(name) else not _HARMLESS.fullmatch(value)
+    match classify_key(key):
+        case "listed":
+            return bool(_SECRET_KEY.fullmatch(name)) or not _HARMLESS.fullmatch(value)
+        case "similar":
+            is_text = _HARMLESS.fullmatch(value) or _TEXT_OR_PATH.fullmatch(value)
+            return bool(_RANDOM.search(value) or (_CREDENTIAL.fullmatch(value) and not is_text))
+        case "ambiguous":
+            return any(map(str.isdigit, value)) if _PASS_KEY.fullmatch(name) else bool(_RANDOM.search(value))
+    return False
 
 
 @lru_cache(4096)
-def _may_name_secret(key: str) -> bool:
+def classify_key(key: str) -> Literal["listed", "similar", "ambiguous", "plain"]:
+    """Return whether a dotted key is in the lists, is similar to one there, or may as well name data, as `key` does."""
     name = _spell_name(key)
-    if token := _TOKEN_KEY.fullmatch(name):
-        return not any(map(_OF_TOKENIZERS.fullmatch, (token["kind"] or "").split("_")))
-    return any(pattern.fullmatch(name) for pattern in (_SECRET_KEY, _LOGIN_KEY, _OTHER_KEY, _PASS_KEY))
+    if _SECRET_KEY.fullmatch(name) or _LOGIN_KEY.fullmatch(name):
+        return "listed"
+    if _SIMILAR_KEY.fullmatch(name) and not _SPECIAL_TOKEN.fullmatch(name):
+        return "similar"
+    return "ambiguous" if _OTHER_KEY.fullmatch(name) or _PASS_KEY.fullmatch(name) else "plain"
 
 
 @lru_cache(4096)
 def _spell_name(key: str) -> str:
-    """Return the last part of a dotted key in lower case, with underscores between its words."""
-    return re.sub(r"(?<=[a-z])(?=[A-Z])|-", "_", key.rpartition(".")[2].lstrip("+-")).lower()
+    """Return the last part of a dotted key in lower case, with underscores between its words.
+
+    The entries of a mapping such as `api_keys` have the mapping's name.
+    """
+    *_, parent, name = re.sub(r"(?<=[a-z])(?=[A-Z])|-", "_", f".{key.lstrip('+-')}").lower().split(".")
+    is_entry = parent.endswith("s") and _SECRET_KEY.fullmatch(parent) and not name.startswith("_")
+    return parent if is_entry else name
 
 
 def hide_value(key: str, value: Any) -> Any:
     """Return a setting's value with a reference in place of each secret. The items of a list have the list's key."""
+    if isinstance(value, str) and classify_key(key) == "similar":
+        _values[_name_variable(value)] = value  # a stored run may refer to it, since earlier releases hid more of these
+    return replace_secrets(key, value, _hide_secret)
+
+
+def replace_secrets(key: str, value: Any, refer: Callable[[str], str]) -> Any:
+    """Return a setting's value with `refer(secret)` in place of each secret."""
     if type(value) is int and value >= _SMALLEST_NUMBER and _SECRET_KEY.fullmatch(_spell_name(key)):
-        return f"${{oc.decode:{_refer_to(str(value))}}}"
+        return f"${{oc.decode:{refer(str(value))}}}"
     if not isinstance(value, str) or value in ("", "???"):
         return value
     if is_secret(key, value) and "${" not in value:
-        return _refer_to(value)
+        return refer(value)
     if "@" in value or " " in value:
         for pattern in _IN_TEXT:
-            value = pattern.sub(lambda match: match[0] if "${" in match[2] else match[1] + _refer_to(match[2]), value)
-    return _ASSIGNMENT.sub(_hide_assignment, value) if "=" in value else value
+            value = pattern.sub(lambda match: match[0] if "${" in match[2] else match[1] + refer(match[2]), value)
+    if "=" in value:
+        value = _ASSIGNMENT.sub(lambda match: _replace_in_assignment(match, refer), value)
+    return _KNOWN_FORM.sub(lambda match: refer(match[0]), value)
 
 
 def hide_arguments(arguments: Iterable[str]) -> list[str]:
@@ -147,19 +175,28 @@ def mask_secrets(text: str) -> str:
     return _REFERENCE.sub("SECRET", text)
 
 
-def _refer_to(secret: str) -> str:
-    variable = PREFIX + digest(["a secret", secret])[:8].upper()
-    _values[variable] = secret
-    hide(secret, variable)
-    return f"${{oc.env:{variable}}}"
+def refer_to(secret: str) -> str:
+    """Return the reference that stands for a secret."""
+    return f"${{oc.env:{_name_variable(secret)}}}"
 
 
-def _hide_assignment(match: re.Match[str]) -> str:
+def _name_variable(secret: str) -> str:
+    return PREFIX + digest(["a secret", secret])[:8].upper()
+
+
+def _hide_secret(secret: str) -> str:
+    """Remember a secret, keep it out of this process's messages, and return its reference."""
+    _values[_name_variable(secret)] = secret
+    hide(secret, _name_variable(secret))
+    return refer_to(secret)
+
+
+def _replace_in_assignment(match: re.Match[str], refer: Callable[[str], str]) -> str:
     key, text = match.groups()
     if key.lower().rpartition("-")[2] in ("sig", "signature"):  # the address is signed
-        return f"{key}={_refer_to(text)}"
+        return f"{key}={refer(text)}"
     is_choice = text.lower() in ("true", "false", "null", "none")
-    return f"{key}={hide_value(key, text)}" if is_secret(key, text) and not is_choice else match[0]
+    return f"{key}={replace_secrets(key, text, refer)}" if is_secret(key, text) and not is_choice else match[0]
 
 
 def may_have_secret(argument: str) -> bool:
@@ -170,7 +207,8 @@ def may_have_secret(argument: str) -> bool:
     return (
         has_address
         or "bearer" in argument.lower()
-        or any(map(_may_name_secret, re.findall(r"([\w-]+)\s*\\?[=:]", argument)))
+        or _KNOWN_FORM.search(argument) is not None
+        or any(classify_key(key) != "plain" for key in re.findall(r"([\w.-]+)\s*\\?[=:]", argument))
     )
 
 
@@ -189,7 +227,7 @@ def _hide_override(override: str) -> str:
 def _hide_parsed(key: str, value: Any) -> Any:
     """Return a value of Hydra's parser without secrets. A text in quotes is an object with the field `text`."""
     if isinstance(value, dict):
-        return {name: _hide_parsed(str(name), child) for name, child in value.items()}
+        return {name: _hide_parsed(f"{key}.{name}", child) for name, child in value.items()}
     if isinstance(value, list):
         return [_hide_parsed(key, child) for child in value]
     return replace(value, text=hide_value(key, value.text)) if hasattr(value, "text") else hide_value(key, value)

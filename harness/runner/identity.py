@@ -103,16 +103,21 @@ def get_component(setup: Setup, group: str) -> Any:
     return getattr(setup if is_component else setup.settings, group, None)
 
 
-def identify_problem(setup: Setup) -> str:
+def identify_problem(setup: Setup, keeps_secrets: bool = False) -> str:
     """Return the key that runs share if they have the same problem, data, initial model and seed."""
-    data = describe_component(setup.sequential_data)
-    return digest([describe_problem(setup), setup.problem.data_version(), data, setup.settings.seed])
+    data = describe_component(setup.sequential_data, keeps_secrets)
+    return digest([describe_problem(setup, keeps_secrets), setup.problem.data_version(), data, setup.settings.seed])
 
 
-def describe_problem(setup: Setup) -> list[Any]:
+def is_same_problem(setup: Setup, problem_id: str | None) -> bool:
+    """Return whether a stored run's `problem_id` is that of a setup. The id may still have been made with secrets."""
+    return any(identify_problem(setup, keeps_secrets) == problem_id for keeps_secrets in (False, True))
+
+
+def describe_problem(setup: Setup, keeps_secrets: bool = False) -> list[Any]:
     """Return the class and the settings of a run's problem, with its initial weights and its `timed_as`, for a hash."""
-    large = [] if setup.timed_as is None else describe_component(setup.timed_as)
-    return [*describe_component(setup.problem), *setup.settings.weights.version(), *large]
+    large = [] if setup.timed_as is None else describe_component(setup.timed_as, keeps_secrets)
+    return [*describe_component(setup.problem, keeps_secrets), *setup.settings.weights.version(), *large]
 
 
 def _name_details(setup: Setup, varied: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any], list[str]]:

@@ -20,6 +20,7 @@ from harness.environment.limits import count_usable_cores
 from harness.problems.base import Problem
 from harness.problems.recipe import Recipe
 from harness.records.canonical import digest
+from harness.records.masking import mask_settings
 from harness.records.own_steps import OwnStep, Work, find_nearest_step
 from harness.records.tracking import Tracking
 from harness.rules import given_settings
@@ -309,9 +310,10 @@ def _replace_setting(holder: Any, key: str, value: int) -> Any:
     return replace(holder, **{name: _replace_setting(getattr(holder, name), rest, value) if rest else value})
 
 
-def describe_component(component: Any) -> list[Any]:
+def describe_component(component: Any, keeps_secrets: bool = False) -> list[Any]:
     """Return a component's class and settings, for a hash."""
-    return [type(component).__qualname__, given_settings(component)]
+    settings = given_settings(component)
+    return [type(component).__qualname__, settings if keeps_secrets else mask_settings(settings)]
 
 
 def find_usual_chunk(num_samples: int, num_workers: int) -> int:

@@ -18,6 +18,7 @@ from harness.records.secret_values import (
     hide_value,
     list_variables,
     mask_secrets,
+    reveal_secrets,
 )
 from harness.settings.arguments import is_override, of_hydra, read_setting_key, select_last_overrides
 
@@ -71,14 +72,18 @@ def take_secrets(saved: Sequence[str], given: Sequence[str]) -> list[str]:
         the given arguments, in which such overrides are spelled as they were saved. They are left out if no other
         setting is given, so that they do not count as another command.
     """
-    by_form = {_mask(override): override for override in filter(list_variables, saved)}
+    given = hide_arguments(given)
+    by_form = {}
+    for override in filter(list_variables, saved):
+        by_form[_mask(override)] = override
+        by_form[_mask(reveal_secrets(override))] = override  # an earlier release may have hidden what is no secret
     arguments = []
-    for argument in hide_arguments(given):
+    for argument in given:
         earlier = by_form.get(_mask(argument), argument)
         for old, new in zip(list_variables(earlier), list_variables(argument), strict=False):
             if (secret := find_secret(new)) is not None:
                 os.environ[old] = secret
-        arguments.append(earlier if list_variables(argument) else argument)
+        arguments.append(earlier)
     others = [argument for argument in arguments if argument not in by_form.values()]
     return arguments if has_settings(others) else others
 

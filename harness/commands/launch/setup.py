@@ -29,6 +29,7 @@ from harness.environment import torch_versions
 from harness.errors import UserError, require
 from harness.records.canonical import digest
 from harness.records.manifest import RunInfo, new_run_id, run_name
+from harness.records.masking import mask_settings
 from harness.records.secret_values import hide_script_arguments
 from harness.records.tracking import Tracking
 from harness.records.tracking.users_tracker import wrap_tracker
@@ -96,7 +97,7 @@ def resized(setup: ScriptSetup, num_ranks: int) -> RunInfo:
         info,
         name=run_name(info.kind, script_name, setup.options.hardware, num_ranks, info.seed),
         num_workers=num_ranks,
-        pair_id=digest({"script": script, "num_workers": num_ranks, "seed": info.seed}),
+        pair_id=digest({"script": mask_settings(script), "num_workers": num_ranks, "seed": info.seed}),
         config=config | {"hardware": config["hardware"] | {"num_workers": num_ranks}},
     )
 
@@ -169,8 +170,8 @@ def _describe_run(options: LaunchOptions, hardware: Hardware, config: DictConfig
         clock_kind=hardware.clock_kind,
         num_workers=num_ranks,
         seed=options.seed,
-        pair_id=digest({"script": script, "num_workers": num_ranks, "seed": options.seed}),
-        problem_id=digest({"script": script, "seed": options.seed}),
+        pair_id=digest({"script": mask_settings(script), "num_workers": num_ranks, "seed": options.seed}),
+        problem_id=digest({"script": mask_settings(script), "seed": options.seed}),
         group=sweep,
         tags=tags,
         config=recorded,

@@ -13,6 +13,7 @@ from harness.commands.sweeps.typed_values import explain_lost_value, only_adds_v
 from harness.environment.importing import import_without_collecting
 from harness.errors import UserError
 from harness.records.jobs import AUTO, Command, jobs_of
+from harness.records.masking import mask_override
 from harness.records.migrations.formats import NewerFormat
 from harness.records.secret_values import list_variables
 from harness.settings.arguments import RESUMES, is_override, of_hydra, select_last_overrides
@@ -76,11 +77,20 @@ def sweep_restarted(arguments: Sequence[str], is_asked: bool) -> list[str]:
         saved = SavedSweep.read(directory) if directory else None
         if saved is None:
             return list(arguments)
+        arguments = _renew_secrets(saved, arguments)
         was_extended = _select_run_overrides(saved.command.arguments) != _select_run_overrides(arguments)
         if was_extended:
             arguments = _replace_overrides(arguments, saved.typed)
     command.remember(saved.directory)
-    return [*arguments, *_list_resume_overrides(saved.directory)]
+    return [*_renew_secrets(saved, arguments), *_list_resume_overrides(saved.directory)]
+
+
+def _renew_secrets(saved: SavedSweep, arguments: Sequence[str]) -> list[str]:
+    """Give a sweep the typed secrets, and return the arguments with these overrides spelled as it has saved them."""
+    by_form = {mask_override(override): override for override in filter(list_variables, saved.command.arguments)}
+    renewed = [word for word in filter(list_variables, arguments) if mask_override(word) in by_form]
+    take_secrets(saved.command.arguments, renewed)
+    return [by_form[mask_override(word)] if word in renewed else word for word in arguments]
 
 
 def sweep_continued(name: str, rest: Sequence[str]) -> list[str]:
@@ -157,7 +167,8 @@ def _filter_extended(sweeps: Sequence[SavedSweep], arguments: Sequence[str]) -> 
     for saved in sweeps:
         if explain_lost_value(saved.typed, arguments):
             continue
-        is_certain = only_adds_values(saved.typed, arguments) and not saved.params
+        renewed = _renew_secrets(saved, arguments)
+        is_certain = only_adds_values(saved.typed, renewed) and not saved.params
         # The code of a sweep with other folders of options is imported only once the user has been told of it.
         if is_certain or not _has_same_options(saved, arguments):
             yield saved
@@ -165,7 +176,7 @@ def _filter_extended(sweeps: Sequence[SavedSweep], arguments: Sequence[str]) -> 
         if probe is None:
             import_without_collecting("harness.commands.sweeps.probe")
             probe = Probe()
-        if probe.extends(saved, [*arguments, *_list_resume_overrides(saved.directory)]):
+        if probe.extends(saved, [*renewed, *_list_resume_overrides(saved.directory)]):
             yield saved
 
 
@@ -196,7 +207,8 @@ def _has_other_variables(saved: SavedSweep) -> bool:
     """Return whether the environment variables in a sweep's overrides have other values than when it was saved."""
     arguments = saved.command.arguments
     uses_variables = "oc.env:" in " ".join(_select_run_overrides(arguments))
-    return uses_variables and saved.content.get("command") != identify_sweep(arguments)
+    identities = identify_sweep(arguments), identify_sweep(arguments, keeps_secrets=True)
+    return uses_variables and saved.content.get("command") not in identities
 
 
 def _replace_overrides(arguments: Sequence[str], others: Sequence[str]) -> list[str]:
@@ -212,8 +224,9 @@ def _identify_command(arguments: Sequence[str]) -> Command:
     """Return the `Command` by which a restart finds its sweep. With another sweeper, it lists no launcher's jobs."""
     jobs = jobs_of(os.environ) if _has_our_sweeper(arguments) else []
     runs_dir = _find_runs_dir(arguments) if jobs else Path()
-    identity = [identify_sweep(arguments), _read_last_value(arguments, "hydra.sweep.dir"), os.getcwd()]
-    return Command(runs_dir, identity, jobs)
+    places = _read_last_value(arguments, "hydra.sweep.dir"), os.getcwd()
+    with_secrets = [identify_sweep(arguments, keeps_secrets=True), *places]
+    return Command(runs_dir, [identify_sweep(arguments), *places], jobs, with_secrets)
 
 
 def _has_our_sweeper(arguments: Sequence[str]) -> bool:

@@ -19,6 +19,7 @@ from harness.environment.hidden import scrubbed
 from harness.environment.whole_files import replace_text
 from harness.errors import UserError, unwritable
 from harness.records.canonical import digest, to_json
+from harness.records.masking import mask_override
 from harness.records.migrations import formats
 from harness.records.migrations.sweeps import Fit, Overrides, recover_jobs
 from harness.records.places import places_entry
@@ -133,9 +134,13 @@ def save_sweep(directory: Path, arguments: Sequence[str], jobs: Sequence[SavedJo
         raise UserError(unwritable(path, error)) from error
 
 
-def identify_sweep(arguments: Sequence[str]) -> str:
-    """Return a hash of the overrides that decide a sweep's runs, and of the environment variables that they use."""
-    overrides = set(map(reveal_secrets, filter(decides_runs, arguments)))
+def identify_sweep(arguments: Sequence[str], keeps_secrets: bool = False) -> str:
+    """Return a hash of the overrides that decide a sweep's runs, and of the environment variables that they use.
+
+    Args:
+        keeps_secrets: whether secrets count too, as they may in the hash of a stored sweep.
+    """
+    overrides = set(map(reveal_secrets if keeps_secrets else mask_override, filter(decides_runs, arguments)))
     values = [os.environ.get(name) for name in sorted(re.findall(r"oc\.env:(\w+)", " ".join(overrides)))]
     return digest([overrides, folders(arguments)[1:], values])
 

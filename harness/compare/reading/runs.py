@@ -21,7 +21,9 @@ from harness.compare.reading.versions import number_versions
 from harness.errors import UserError
 from harness.records.canonical import digest
 from harness.records.class_defaults import complete_settings
+from harness.records.masking import mask_settings
 from harness.records.metrics import AT_TARGET, retarget
+from harness.records.migrations.manifests import may_hide_words
 from harness.records.record import Record
 from harness.runner.found_rates import SEARCHED
 from harness.settings.folders import SWEEP_FILE, TUNING_FILE
@@ -78,8 +80,10 @@ def read_run(directory: Path) -> ComparedRun | Skipped:
 
 
 def normalize_run(run: ComparedRun) -> ComparedRun:
-    """Return a run with all sections at the top of its configuration, and with a target that it has taken, if any."""
+    """Return a run with all sections at the top of its configuration, no secrets, and any target that it has taken."""
     config = {**run.config.get("settings", {}), **run.config}  # a baseline nests its budget, target and so on
+    for group in config.keys() & {"problem", "timed_as", "algorithm", "data", "hardware"}:
+        config[group] = mask_settings(config[group], group, may_hide_words(run.manifest))
     if run.target.level is not None and "target" in config and read_target(config).level is None:
         config["target"] = config["target"] | {"value": run.target.level}
         run = replace(run, has_searched_target=SEARCHED in run.manifest)

@@ -4,7 +4,7 @@ A new setting needs no step. A run that lacks it gets the default of its class (
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -80,6 +80,11 @@ def read_old_ways(manifest: Manifest, checkpoint_format: int | None) -> OldWays:
         keeps_wrappers=manifest.get("model_names") == "wrapped",
         takes_first_scalar=manifest.get("loss_choice") == "first",
     )
+
+
+def may_hide_words(manifest: Mapping[str, Any]) -> bool:
+    """Return whether a run may have taken a setting such as `answer_token` for a secret, whatever its value."""
+    return read_release(manifest) <= (0, 26)
 
 
 def _get_sections(manifest: Manifest) -> dict[str, Any]:
@@ -215,7 +220,7 @@ def _hide_secrets_(manifest: Manifest) -> None:
 
     def hide(key: str, node: Any) -> Any:
         if isinstance(node, dict):
-            return {name: hide(name, child) for name, child in node.items()}
+            return {name: hide(f"{key}.{name}", child) for name, child in node.items()}
         if isinstance(node, list):
             return [hide(key, child) for child in node]
         hidden = hide_value(key, node)
@@ -240,7 +245,7 @@ STEPS: tuple[tuple[Release, Callable[[Manifest], None]], ...] = (
     ((0, 14), _count_hosts_),
     ((0, 20), _add_class_defaults_),
     ((0, 22), _state_first_test_samples_),
-    ((0, 22), _hide_secrets_),
     ((0, 23), _state_wrappers_and_first_scalar_),
     ((0, 26), _state_target_mode_),
+    ((0, 26), _hide_secrets_),
 )

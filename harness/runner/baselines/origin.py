@@ -11,6 +11,7 @@ from harness.environment.working_directory import project_folder
 from harness.records.dependencies import installed_packages
 from harness.records.index import RunIndex, code_digest, key
 from harness.records.manifest import host, versions
+from harness.records.masking import mask_settings
 from harness.records.mixed_loss import describe_mixed_loss
 from harness.records.record import Record
 from harness.runner.input_files import collect_dependencies
@@ -51,7 +52,7 @@ def run_key(setup: Setup) -> str:
     components = [setup.algorithm, setup.problem, setup.data, setup.timed_as]
     target = setup.settings.target
     inputs = {
-        "components": _describe_with_classes(components),
+        "components": mask_settings(_describe_with_classes(components)),
         "hardware": describe_hardware(setup),
         "host": _describe_host(setup) if setup.hardware.kind == "real" else None,
         "own_step": setup.own_step and asdict(setup.own_step),  # the timed step that gives a simulation its speed

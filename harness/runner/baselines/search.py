@@ -42,7 +42,7 @@ from harness.runner.baselines.setups import (
 )
 from harness.runner.baselines.training import is_far_from_limit, lift_limit, measure_baseline
 from harness.runner.checks.budget import why_length_matters
-from harness.runner.identity import describe_run
+from harness.runner.identity import describe_run, is_same_problem
 from harness.runner.setup import Setup
 from harness.settings.invocation import BASELINE_PART
 from harness.target import Target, has_ended_too_soon
@@ -368,7 +368,7 @@ def _load_named_baseline(run_id: str, setup: Setup, index: RunIndex) -> Referenc
     rule = "must name a run whose settings never changed: use baseline=auto"
     require(not manifest.get("changes"), field, rule, manifest["name"])
     rule = "must name a run of the same problem, data and seed: use baseline=auto"
-    require(manifest.get("problem_id") == info.problem_id, field, rule, manifest["name"])
+    require(is_same_problem(setup, manifest.get("problem_id")), field, rule, manifest["name"])
     rule = "must name a run that evaluates a loss of means and sums as this one does: use baseline=auto"
     require(has_same_definition(setup.problem, manifest), field, rule, manifest["name"])
     if changed := Origin(setup).dependencies.changed(record, in_doubt=False):

@@ -7,6 +7,7 @@ from pathlib import Path
 from omegaconf import DictConfig
 
 from harness.records.jobs import AUTO, Command, LauncherJob, jobs_of
+from harness.records.masking import mask_override, mask_settings
 from harness.records.secret_values import list_variables, reveal_secrets
 from harness.settings.folders import folders
 from harness.settings.from_environment import FromEnvironment, dotted
@@ -25,13 +26,16 @@ def describe_command(
     users_folders = (invocation.hydra.runtime.cwd, *list_users_folders(invocation))
     choices = {**invocation.choices, "problem": problem}
     variables = [setting for setting in from_environment if not all(map(list_variables, setting.variables))]
+    overrides = drop_resume(invocation.overrides)
+    environment = {dotted(setting.key): setting.value for setting in variables}
     identity = {  # only its hash is stored
-        "overrides": sorted(map(reveal_secrets, drop_resume(invocation.overrides))),
+        "overrides": sorted(map(mask_override, overrides)),
         "options": [choices[group] for group in NAMING],
         "folders": [os.path.relpath(folder, runs_dir) for folder in users_folders],
-        "environment": {dotted(setting.key): setting.value for setting in variables},
+        "environment": mask_settings(environment),
     }
-    return Command(runs_dir, identity, jobs)
+    with_secrets = identity | {"overrides": sorted(map(reveal_secrets, overrides)), "environment": environment}
+    return Command(runs_dir, identity, jobs, with_secrets)
 
 
 def list_users_folders(invocation: Invocation) -> list[Path]:

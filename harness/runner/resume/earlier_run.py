@@ -21,6 +21,7 @@ from harness.records.canonical import differences, plain
 from harness.records.changed_files import ChangedFile, FileChanges
 from harness.records.class_defaults import TAGGED, list_option_overrides
 from harness.records.jobs import AUTO, Command, jobs_of
+from harness.records.masking import mask_settings
 from harness.records.mentions import texts_in
 from harness.records.places import MOST_FILES, Places, places_entry
 from harness.records.record import Record, has_run
@@ -31,7 +32,7 @@ from harness.runner.setup import Setup
 from harness.settings.build import setting_names
 from harness.settings.defaults import Defaults
 from harness.settings.folders import shown
-from harness.settings.from_environment import Key, dotted, has_other_text, is_hidden, stands_for
+from harness.settings.from_environment import FromEnvironment, Key, dotted, has_other_text, is_hidden, stands_for
 from harness.settings.invocation import Invocation
 from harness.state.weights import set_weights_aside
 from harness.terminal.commands import typed
@@ -99,7 +100,8 @@ class Earlier(Record):
             adapted = [*self.setup.suited, *manifest.get("suited", ())]
             defaults = Defaults(DictConfig({}), self.setup.invocation)
             relevant = [key for key in relevant if defaults.has_users_value(key) and key not in adapted]
-        return not changed_keys and all(key.startswith("tracking") for key in relevant)
+        secrets = [dotted(setting.key) for setting in self.setup.from_environment if _is_secret(setting)]
+        return set(changed_keys) <= set(secrets) and all(key.startswith("tracking") for key in relevant)
 
     def _is_same_command(self, manifest: Mapping[str, Any]) -> bool:
         """Return whether the run has the same arguments and options as the stored one."""
@@ -144,6 +146,12 @@ class Earlier(Record):
             return now if has_moved or stands_for(then, now) else then
 
         return manifest | {"config": update_stored(manifest.get("config", {}), plain(self.config), ())}, changed_keys
+
+
+def _is_secret(setting: FromEnvironment) -> bool:
+    """Return whether a setting takes nothing but secrets from the environment."""
+    key = ".".join(name for name in setting.key if isinstance(name, str))  # the items of a list have the list's key
+    return is_hidden(setting.recorded) and not is_hidden(mask_settings(setting.recorded, key))
 
 
 def choose_action(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal["start", "resume", "done"]:

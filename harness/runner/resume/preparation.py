@@ -19,6 +19,7 @@ from harness.records.canonical import digest
 from harness.records.changed_files import ChangedFile
 from harness.records.manifest import RunInfo
 from harness.records.record import KEPT_BASELINES, Record
+from harness.runner.identity import is_same_problem
 from harness.runner.input_files import READ_ONCE, name_files
 from harness.runner.program.stream_division import is_divided
 from harness.runner.resume.rules import Resume, format_changes
@@ -67,7 +68,8 @@ def prepare_resume(
     if edited:
         notes.append(_describe_edit(edited_files, f"from epoch {epoch:.3g} on"))
     notes += describe_changed_files(changed_files, edited_files)
-    if manifest["problem_id"] != info.problem_id and not changed_files:
+    has_new_setting = any(key.startswith("problem.") for key, _, _ in resume.changes)
+    if not (has_new_setting or changed_files or is_same_problem(setup, manifest["problem_id"])):
         notes.append("the files of the data or of the initial model were changed or copied since the run began")
     notes += _describe_changes(resume)
 

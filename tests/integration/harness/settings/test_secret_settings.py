@@ -96,6 +96,24 @@ def test_a_plain_word_is_no_secret(setting):
     assert hide_arguments([f"+problem.model.{setting}"]) == [f"+problem.model.{setting}"]
 
 
+@pytest.mark.slow
+def test_a_renewed_token_keeps_the_sweep_its_row_and_its_baseline():
+    sweep = ["-m", *RUN, "tracking=files", "baseline=auto", "hydra.sweeper.n_jobs=1", "resume=auto"]
+    run(*sweep, TOKEN, "seed=0")
+    baselines = set(Path("runs/baselines").iterdir())
+    run(*RUN, "tracking=files", "baseline=auto", f"{TOKEN}-anew")
+    assert set(Path("runs/baselines").iterdir()) == baselines
+    run(*sweep, f"{TOKEN}-anew", "seed=0,1")
+    assert len([*Path("runs").glob("sweeps/*/*/summary.json")]) == 2
+    assert len(twinclock.compare("runs/sweeps").to_dataframe()) == 1 and list_leaks() == []
+
+
+@pytest.mark.slow
+def test_a_repeated_command_finds_its_run_with_a_renewed_token():
+    run(*RUN, *SAVING, TOKEN, "resume=auto")
+    assert "has finished already" in run(*RUN, *SAVING, f"{TOKEN}-anew", "resume=auto")
+
+
 def test_a_run_and_its_baseline_record_no_secret():
     run(*RUN, TOKEN, "tracking=wandb", "baseline=auto")
     assert [*Path("runs").glob("baselines/*/manifest.json")] and [*Path("runs").rglob("*.wandb")]

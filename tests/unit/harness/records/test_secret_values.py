@@ -32,6 +32,12 @@ def forget_secrets(monkeypatch):
         "+a.path='postgresql://me:dummy@4711@host.invalid:5432/db'",
         "+a.path='https://host.invalid/a.csv?part=1&access_token=dummy4711&X-Amz-Signature=47114711'",
         "+a.path=https://dummy4711dummy4711dummy4711@host.invalid/a.git",
+        "+a.api_keys=[dummy4711,other4711]",
+        "+a.api_keys={first: dummy4711}",
+        "+a.hf_token_read=hf_dummy4711",
+        "+a.kaggle_token=dummy4711",
+        f"+a.login=hf_{'dummy4711' * 4}",
+        f"+a.command='fetch --as ghp_{'dummy4711' * 4} rows'",
     ],
 )
 def test_a_secret_is_hidden_whether_typed_or_written_and_the_setting_keeps_its_value(override):
@@ -53,7 +59,18 @@ def test_counts_tokens_of_tokenizers_and_plain_addresses_are_no_secrets():
     overrides = ["a.max_tokens=4096", "a.pad_token=endoftext", "a.token=true", "a.token=50256", "a.my_token='<s>'"]
     overrides += ["a.key=label", "a.tokenizer=gpt2", "a.token=${oc.env:MINE}", "a.path=ssh://git@host.invalid:22/a"]
     overrides += ["a.path=https://${oc.env:USER}:${oc.env:MINE}@host.invalid", "a.token=null", "a.token=[", "~a.token"]
+    overrides += ["a.answer_token=Answer:", "a.answer_token='The answer is'", "a.sentinel_token=extra_id_0"]
+    overrides += ["a.pad_token=madeupword0000", "a.role_token=assistant", "a.api_key_file=keys2024.txt", "a.b=hf_bert"]
     assert hide_arguments(overrides) == overrides
+
+
+def test_a_word_that_an_earlier_release_has_hidden_is_found_again():
+    saved = [f"+a.answer_token={secret_values.refer_to('Answer:')}"]
+    assert take_secrets(saved, ["-m", "+a.answer_token=Answer:"]) == ["-m"]
+    require_secrets(saved)
+    secret_values._values.clear()
+    hide_secrets_(OmegaConf.create({"other_token": "Result:"}))
+    assert secret_values.reveal_secrets(secret_values.refer_to("Result:")) == "Result:"
 
 
 def test_each_value_of_a_sweep_and_the_flags_of_a_script_are_hidden():
