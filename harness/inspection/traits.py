@@ -15,9 +15,10 @@ from harness.errors import UserError
 from harness.inspection.eager import eager
 from harness.inspection.gradients import Differentiation, backward_without_memory
 from harness.inspection.writes import ParameterWrites
-from harness.state.buffers import ChangedBuffers, is_statistic
+from harness.state.buffers import ChangedBuffers
 from harness.state.parameters import trainable
 from harness.state.random_streams import GeneratorStates, RandomStream
+from harness.state.statistics import find_statistics
 
 DRY_RUN_SAMPLES = 2  # the smallest batch that BatchNorm accepts
 
@@ -43,7 +44,8 @@ class Traits:
         densified: the embeddings with `sparse=True` whose gradient is dense, as when an output layer is tied to them.
         differentiates: whether the forward pass or the loss computes derivatives.
         revisited: the parameters that get several gradients in a pass, as shared ones do in reentrant checkpoints.
-        has_statistics: whether the model has running statistics, as BatchNorm does.
+        statistics: the buffers that can be pooled, such as BatchNorm's; see `StatisticNames`.
+        changed_buffers: the floating-point buffers and frozen parameters that the pass has changed.
     """
 
     shapes: Mapping[str, torch.Size] = field(default_factory=dict)
@@ -62,7 +64,8 @@ class Traits:
     densified: tuple[str, ...] = ()
     differentiates: bool = False
     revisited: tuple[str, ...] = ()
-    has_statistics: bool = False
+    statistics: Mapping[str, str] = field(default_factory=dict)
+    changed_buffers: tuple[str, ...] = ()
 
     def refuse_constraints(self, loser: str) -> None:
         """Refuse a forward pass that writes to a parameter. `loser` names the algorithm, which would lose the write."""
@@ -124,6 +127,7 @@ def find_traits(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
     with eager(), _record_layouts(parameters, is_sparse) as visits:  # checkpointing runs the forward pass again
         sampled_gradients = backward_without_memory(model, [loss_value])
     changed = {*buffers.copies(), *frozen_writes.written, *frozen_writes.replaced(frozen)}  # buffers and frozen weights
+    untrained = [*model.named_buffers(), *frozen.items()]
     sync_layers = {name: module for name, module in model.named_modules() if isinstance(module, nn.SyncBatchNorm)}
     return Traits(
         shapes={name: parameter.shape for name, parameter in parameters.items()},
@@ -142,7 +146,8 @@ def find_traits(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
         densified=tuple(name for name in sparse_tables if not is_sparse[name]),
         differentiates=differentiation.was_seen,
         revisited=tuple(name for name in parameters if visits[name] > 1),
-        has_statistics=any(is_statistic(name, buffer) for name, buffer in model.named_buffers()),
+        statistics=find_statistics(model),
+        changed_buffers=tuple(name for name, tensor in untrained if name in changed and tensor.is_floating_point()),
     )
 
 

@@ -8,8 +8,8 @@ Each worker updates its own buffers. `ddp` also broadcasts those of rank 0 befor
 the server's with the model. Workers on a shared model, or with asynchronous servers, update one copy of BatchNorm's
 statistics (algorithms/parts/step/statistics.py).
 
-Only *statistics*, whose names have one of `STATISTIC_WORDS`, are ever averaged. Every other buffer comes from one
-replica, since a mean may be no valid value: that of spectral norm's unit vectors, which have either sign, can be zero.
+Only *statistics* (`statistics.py`) are ever averaged. Every other buffer comes from one replica, since a mean may be no
+valid value: that of spectral norm's unit vectors, which have either sign, can be zero.
 
     under                               the evaluated model has the statistics
     synchronous data parallelism        of rank 0; of all workers, weighted by their shards' sizes, if their data differ
@@ -20,7 +20,6 @@ replica, since a mean may be no valid value: that of spectral norm's unit vector
     elastic_averaging, async_diloco     of a moving average, at the rate of the centre's parameters or of 1 / replicas
 """
 
-import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import reduce
@@ -30,9 +29,9 @@ import torch
 from torch import nn
 
 from harness.state.attribute_values import SUFFIX, load_attribute_
+from harness.state.statistics import StatisticNames
 
 Buffers = Mapping[str, torch.Tensor]  # keyed by the buffer's name in the model
-STATISTIC_WORDS = frozenset({"running", "moving", "ema", "mean", "var", "variance", "std"})
 
 
 class ChangedBuffers:
@@ -127,13 +126,11 @@ def dtype_for(present: torch.Tensor, value: torch.Tensor) -> torch.dtype:
     return present.dtype if torch.can_cast(value.dtype, present.dtype) else value.dtype
 
 
-def is_statistic(name: str, buffer: torch.Tensor) -> bool:
-    """Return whether a buffer is an average over batches, as a word of its name shows."""
-    return buffer.is_floating_point() and not STATISTIC_WORDS.isdisjoint(name.rpartition(".")[2].lower().split("_"))
-
-
 def joined_buffers(
-    of_workers: Sequence[Buffers], are_replicas: bool, shard_sizes: Sequence[int | None] = ()
+    of_workers: Sequence[Buffers],
+    statistics: StatisticNames,
+    are_replicas: bool,
+    shard_sizes: Sequence[int | None] = (),
 ) -> dict[str, torch.Tensor]:
     """Return each buffer from the lowest rank that has changed it, but pool the statistics of workers that differ.
 
@@ -143,32 +140,33 @@ def joined_buffers(
     """
     if are_replicas or any(shard_sizes):
         weights = [size or 1 for size in shard_sizes] or [1] * len(of_workers)
-        return pool_buffers(of_workers, weights, data_differ=any(shard_sizes))
+        return pool_buffers(of_workers, statistics, weights, data_differ=any(shard_sizes))
     return _take_first(of_workers)
 
 
 def pool_buffers(
-    of_workers: Sequence[Buffers], weights: Sequence[float], data_differ: bool = True
+    of_workers: Sequence[Buffers], statistics: StatisticNames, weights: Sequence[float], data_differ: bool = True
 ) -> dict[str, torch.Tensor]:
     """Return the weighted mean of each statistic, and every other buffer from the first worker that has it.
 
-    If the workers' data differ, a variance with a mean beside it becomes that of all their samples, with the spread of
-    their means. Otherwise that spread is only noise.
+    If the workers' data differ, a variance becomes that of all their samples, with the spread of their means. Otherwise
+    that spread is only noise.
 
-    >>> workers = [{"running_mean": torch.tensor(mean), "running_var": torch.tensor(1.0)} for mean in (0.0, 4.0)]
-    >>> pool_buffers(workers, [3, 1])
-    {'running_mean': tensor(1.), 'running_var': tensor(4.)}
+    >>> workers = [{"mu": torch.tensor(mean), "sigma2": torch.tensor(1.0)} for mean in (0.0, 4.0)]
+    >>> pool_buffers(workers, {"mu": "", "sigma2": "mu"}, [3, 1])
+    {'mu': tensor(1.), 'sigma2': tensor(4.)}
     """
     pooled = _take_first(of_workers)
     for name, first in pooled.items():
         ranks = [rank for rank, buffers in enumerate(of_workers) if name in buffers]
-        if not is_statistic(name, first) or any(of_workers[rank][name].shape != first.shape for rank in ranks):
+        is_statistic = name in statistics and first.is_floating_point()
+        if not is_statistic or any(of_workers[rank][name].shape != first.shape for rank in ranks):
             continue
         total = sum(weights[rank] for rank in ranks)
         fractions = [weights[rank] / total for rank in ranks]
         average = _average([of_workers[rank][name] for rank in ranks], fractions)
-        mean_name = re.sub(r"(?<![a-z])var(iance)?$", "mean", name)
-        if data_differ and mean_name != name:
+        mean_name = statistics[name]
+        if data_differ and mean_name:
             means = [of_workers[rank][mean_name] for rank in ranks if mean_name in of_workers[rank]]
             if [mean.shape for mean in means] == [first.shape] * len(ranks):
                 centre = _average(means, fractions)

@@ -19,6 +19,7 @@ from harness.commands.sweeps.saved import SavedJob, SavedSweep, decides_runs
 from harness.commands.sweeps.typed_values import explain_lost_value, read_values
 from harness.errors import UserError
 from harness.records.canonical import digest
+from harness.records.migrations.asked_settings import list_answers
 from harness.records.record import Record, has_run
 from harness.settings.defaults import ABSENT, written
 from harness.settings.from_environment import is_hidden, mapped
@@ -105,7 +106,8 @@ class Matcher:
     def _restore_settings(self, job: SavedJob) -> Settings | None:
         """Return a saved job's settings. Keys that only the new command types keep the job's recorded values."""
         runs_dir = [override for override in self._combinations[0].overrides if not decides_runs(override)]
-        overrides = [*filter(decides_runs, job.overrides), *runs_dir]
+        answers = list_answers(job.overrides, self._combinations[0].overrides)  # recorded values replace them below
+        overrides = [*filter(decides_runs, job.overrides), *runs_dir, *answers]
         settings = self._find_settings(overrides)
         if settings is None:
             return None

@@ -9,6 +9,7 @@ from harness.errors import UserError, require, unwritable
 from harness.records import mixed_loss
 from harness.records.canonical import to_json
 from harness.records.migrations import formats
+from harness.records.migrations.asked_settings import list_answers
 from harness.records.migrations.tunings import TUNES_BATCH, migrate_tuning_
 from harness.records.places import places_entry
 from harness.settings.folders import CONF, TUNING_FILE, folders
@@ -81,7 +82,7 @@ def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:
         raise UserError(f"resume={name} must name a tuning, such as runs/tunings/<time>: {folder} is none")
     rest = take_secrets(command.arguments, rest)
     for word in list_changed_overrides(command.arguments, rest):
-        is_allowed = word.startswith(MAY_CHANGE)
+        is_allowed = word.startswith(MAY_CHANGE) or word in list_answers(command.arguments, rest)
         require(is_allowed, f"resume={name}", "continues with its own settings: leave out others, or resume=", word)
     saved, rest = command.entered(rest)  # changes to the tuning's working directory, and adapts the paths to that
     return [*saved, *rest], command.places.now  # the tuning's folder, as an absolute path

@@ -18,6 +18,7 @@ from harness.errors import UserError, unwritable
 from harness.records import mixed_loss
 from harness.records.canonical import to_json
 from harness.records.dependencies import WrittenFiles
+from harness.records.migrations.asked_settings import list_answers
 from harness.records.migrations.tunings import migrate_trial
 from harness.records.record import Record
 from harness.records.secret_values import hide_arguments
@@ -131,7 +132,8 @@ class Journal:
             return trial
         has_named_problem = "problem" in map(read_setting_key, self._saved.get("arguments", ["problem"]))
         ignored = MAY_CHANGE if has_named_problem else (*MAY_CHANGE, "problem=")
-        relevant = hide_arguments(word for word in case.overrides if not word.startswith(ignored))
+        answers = list_answers(self._saved.get("arguments", ()), case.overrides)
+        relevant = hide_arguments(word for word in case.overrides if not (word.startswith(ignored) or word in answers))
         overrides = tuple(re.sub(r"""['"\\]""", "", word) for word in relevant)
         hidden = tuple(word for word in case.hidden if not of_hydra(word))
         case = replace(case, overrides=overrides, hidden=hidden, config_dir=None, folder=Path(case.folder).name)

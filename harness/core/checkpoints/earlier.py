@@ -16,6 +16,7 @@ from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
 from harness.state.buffers import joined_buffers, load_buffers_
 from harness.state.parameters import layout_of, trainable
+from harness.state.statistics import find_statistics
 
 # The paths in a rank's tracked state (what its algorithm saved) at which a flat model may lie, in the order of search.
 _COMMON_MODEL = (
@@ -47,7 +48,7 @@ def load_format_1_(model: nn.Module, checkpoint: Path) -> None:
         models_by_seed = state["runtime"]["the models' buffers"]["buffers"]  # a list of models' buffers for each seed
         if models_of_first_seed := next(iter(models_by_seed.values()), None):
             changed.append(models_of_first_seed[0])
-    load_buffers_(model, joined_buffers(changed, are_replicas=is_decentralised))
+    load_buffers_(model, joined_buffers(changed, find_statistics(model), are_replicas=is_decentralised))
     vector = _find_flat_model(tracked, length=layout[-1].stop, num_ranks=num_ranks)
     for slot, parameter in zip(layout, trainable(model).values(), strict=True):
         values = _join_parameter(tracked, slot.name, slot.shape) if vector is None else slot.view(vector)

@@ -8,6 +8,7 @@ import mmap
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
+from types import MappingProxyType
 from typing import NamedTuple
 
 import torch
@@ -16,21 +17,23 @@ from harness.core.checkpoints.files import readable, writable
 from harness.core.checkpoints.writing import note_of
 from harness.state.buffers import Buffers, joined_buffers
 from harness.state.parameters import Slot
+from harness.state.statistics import StatisticNames
 
 
 class Snapshot(NamedTuple):
-    """A rank's flat parameters and changed buffers. `part` and `shard_size` are as in an `Observation`."""
+    """A rank's flat parameters and changed buffers. The other fields are as in an `Observation`."""
 
     values: torch.Tensor
     part: torch.Tensor | None
     buffers: Buffers
     shard_size: int | None = None
+    statistics: StatisticNames = MappingProxyType({})
 
 
 def leave(folder: Path, rank: int, snapshot: Snapshot) -> None:
     """Write a rank's snapshot for rank 0."""
     with writable(path := note_of(folder, "snapshot", rank)), path.open("wb") as file:
-        torch.save([snapshot.values, snapshot.part, dict(snapshot.buffers), snapshot.shard_size], file)
+        torch.save(list(snapshot._replace(buffers=dict(snapshot.buffers), statistics=dict(snapshot.statistics))), file)
 
 
 def collected(folder: Path, num_ranks: int) -> list[Snapshot]:
@@ -47,7 +50,8 @@ def collected(folder: Path, num_ranks: int) -> list[Snapshot]:
 def buffers_of(snapshots: Sequence[Snapshot], are_replicas: bool) -> Buffers:
     """Return the buffers of the run's model; see `joined_buffers`."""
     shard_sizes = [snapshot.shard_size for snapshot in snapshots]
-    return joined_buffers([snapshot.buffers for snapshot in snapshots], are_replicas, shard_sizes)
+    statistics = {name: mean for snapshot in snapshots for name, mean in snapshot.statistics.items()}
+    return joined_buffers([snapshot.buffers for snapshot in snapshots], statistics, are_replicas, shard_sizes)
 
 
 def parameters_of(snapshots: Sequence[Snapshot], layout: Sequence[Slot]) -> Iterator[tuple[str, torch.Tensor]]:

@@ -32,6 +32,7 @@ class Observation:
         shared_probe: if this snapshot of an evaluation point also serves as a probe, that probe's index; else None.
         shard_size: the member's number of samples, if the workers' statistics are pooled since their data differ. Of a
             model that all workers have in common, only rank 0 then reports the `parameters`.
+        statistics: the buffers that can be pooled (harness/state/statistics.py); empty if no buffer has changed.
     """
 
     time_s: float
@@ -52,6 +53,7 @@ class Observation:
     sent_bytes: int | None = None
     shared_probe: int | None = None
     shard_size: int | None = None
+    statistics: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

@@ -79,7 +79,9 @@ class WorkerEvaluator:
         if shard_size is not None:
             shard_sizes[self._place.rank] = shard_size
             self._place.all_reduce_aside(shard_sizes, dist.ReduceOp.SUM)
-        return joined_buffers(from_all_workers(self._place, changed), are_replicas, shard_sizes.tolist())
+        of_workers = from_all_workers(self._place, changed)
+        statistics = self._problem.traits.statistics if any(of_workers) else {}
+        return joined_buffers(of_workers, statistics, are_replicas, shard_sizes.tolist())
 
     def initial_metrics(self, is_last: bool) -> Metrics:
         """Return the metrics of the initial model. Each worker initialises some of the parameters again."""

@@ -5,4 +5,5 @@ again. `manifests.py` and `summaries.py` each end with a list of *steps*, which 
 A step must leave today's form alone, since a later release may have resumed the run.
 
 `names.py` has the classes that have moved, and `formats.py` refuses a file that is newer than this code.
+`asked_settings.py` has the settings that stored work may be given when it is resumed.
 """

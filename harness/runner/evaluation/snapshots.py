@@ -388,4 +388,5 @@ def _combine_buffers(snapshots: Sequence[Observation]) -> dict[int, Buffers]:
             model_seed = next(iter(by_seed), seed) if is_one_average else seed
             by_seed.setdefault(model_seed, []).append(buffers)
             shard_sizes.setdefault(model_seed, []).append(snapshot.shard_size)
-    return {seed: joined_buffers(ranks, are_replicas, shard_sizes[seed]) for seed, ranks in by_seed.items()}
+    statistics = {name: mean for snapshot in snapshots for name, mean in snapshot.statistics.items()}
+    return {seed: joined_buffers(ranks, statistics, are_replicas, shard_sizes[seed]) for seed, ranks in by_seed.items()}

@@ -61,7 +61,7 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
 
 def _must_pool_statistics(setup: Setup) -> bool:
     """Return whether the model has running statistics, for which the workers' data may differ in distribution."""
-    return may_data_differ(setup) and setup.problem.traits.has_statistics
+    return may_data_differ(setup) and bool(setup.problem.traits.statistics)
 
 
 def may_data_differ(setup: Setup) -> bool:

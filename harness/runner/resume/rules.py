@@ -13,6 +13,7 @@ from harness.core.checkpoints.folder import Checkpoint, CheckpointFolder
 from harness.errors import UserError, require
 from harness.records.canonical import differences, plain
 from harness.records.manifest import RunInfo
+from harness.records.migrations.asked_settings import ASKED_SETTINGS
 from harness.runner.program.stream_division import divide_stream, is_divided
 from harness.runner.resume.stored_settings import LAYOUT, Typed, has_other_rate, has_setting
 from harness.runner.setup import Setup
@@ -182,7 +183,8 @@ class Resume:
             changes_augmentation = key == "loader.seed_by" and old is not None
             changes_training = group in TRAINING or key == "weights.load" or changes_augmentation
             is_steering = _find_algorithm_field(key) in STEERING
-            is_allowed = (key, old, new) in allowed or is_steering or key == "budget.observations"
+            is_answer = key in ASKED_SETTINGS and old is None  # the run began before a check asked for this setting
+            is_allowed = (key, old, new) in allowed or is_steering or is_answer or key == "budget.observations"
             if changes_training and not is_allowed:
                 raise self._make_refusal((key, old, new), "how the run trains")
         if self.setup.algorithm.plans_by_budget and (planned := [*self.limits, *self.steering]):

@@ -278,6 +278,7 @@ class Observer:
         with self._place.clock.paused(), torch.no_grad():
             sent_bytes = self.sent.read_bytes(member)
             parameters, part = (NO_PARAMETERS, None) if self._has_only_statistics else self._copy_parameters()
+            buffers = changed_buffers()
             snapshot = Observation(
                 time_s,
                 host_s,
@@ -286,11 +287,12 @@ class Observer:
                 parameters,
                 member,
                 part=part,
-                buffers=changed_buffers(),
+                buffers=buffers,
                 in_flight=self._estimate_in_flight(time_s),
                 of_replica=self._program.algorithm.decentralised,
                 sent_bytes=sent_bytes,
                 shard_size=self.shard_size,
+                statistics=self._program.problem.traits.statistics if any(buffers.values()) else {},
             )
             # One report serves a milestone and a probe together. Probes that are left over get reports of their own.
             for milestone, probe in zip_longest(milestones, probes):

@@ -174,4 +174,7 @@ class Tracked:
             return None
         # If the weights are saved by name, a snapshot only serves to pool the workers' statistics.
         observed = (NO_PARAMETERS, None) if self._named else self._observer.for_checkpoint()
-        return None if observed is None else Snapshot(*observed, self.runtime[MODELS].changed_in_first(), shard_size)
+        if observed is None:
+            return None
+        buffers = self.runtime[MODELS].changed_in_first()
+        return Snapshot(*observed, buffers, shard_size, self._program.problem.traits.statistics if buffers else {})

@@ -82,7 +82,8 @@ def order(p, epochs):
 def test_a_problems_yaml_lists_and_describes_every_field(name):
     text = (CONF / "problem" / f"{name}.yaml").read_text()
     node = OmegaConf.create(text)
-    assert {*node, "recipe", "training_hints"} == {"_target_"} | {f.name for f in fields(problem(name))}
+    rare = {"recipe", "training_hints", "pooled_buffers"}  # few problems have these
+    assert {*node, *rare} == {"_target_"} | {f.name for f in fields(problem(name))}
     first, target, *rest = text.splitlines()
     assert first.startswith("# ") and target.startswith("_target_: ")
     assert all("  # " in line or "_target_" in line for line in rest)

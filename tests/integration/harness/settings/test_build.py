@@ -67,7 +67,7 @@ def assert_names_every_field(part, name):
         named.add("names_users")  # a trace of workers has ranks
     if cls.__name__ == "WandB":
         named.add("is_project_typed")  # the run sets it
-    rare = {"recipe", "training_hints"}  # few problems have these
+    rare = {"recipe", "training_hints", "pooled_buffers"}  # few problems have these
     if issubclass(cls, Recipe):
         rare = {"optimizer_settings", "warmup_epochs", "largest_batch"}
         rare |= {"batch_size", "tuned_rates", "stale_share", "highest_local_rate", "untuned_epochs_factor"}  # measured
