@@ -28,6 +28,7 @@ from harness.state.buffers import Buffers, ChangedBuffers
 from harness.state.compiled import has_wrappers, remove_wrappers_
 from harness.state.contents import ModelContents
 from harness.state.random_streams import GENERATORS_LOCK, forked_generators
+from harness.state.statistics import mark_statistics_
 from harness.state.watched_parameters import watched_parameters
 from harness.state.weights import load_weights_
 from twinclock_imports.users_modules import is_ours
@@ -201,6 +202,7 @@ def seeded_and_watched(build_model: Callable[..., nn.Module]) -> Callable[..., n
         for layer in model.modules() if isinstance(model, nn.Module) else ():
             if isinstance(layer, nn.RNNBase):
                 vars(layer)["flatten_parameters"] = _leave_parameters
+        mark_statistics_(model, problem.pooled_buffers or ())
         if problem._weights_file is not None and str(device) != "meta":
             load_weights_(model, problem._weights_file, hint=_suggest_default_reading(problem))
         if _of_this_rank.get() is not None and str(device) != "meta" and not problem.is_fake:

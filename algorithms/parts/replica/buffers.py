@@ -13,8 +13,9 @@ from torch import nn
 from algorithms.parts.compression.bits import split_bytes
 from algorithms.parts.sums import upcast_for_sum
 from harness.errors import UserError
-from harness.state.buffers import is_statistic, pool_buffers
+from harness.state.buffers import pool_buffers
 from harness.state.stateful import Stateful
+from harness.state.statistics import find_statistics
 from harness.state.watched_parameters import watched_parameters
 
 
@@ -38,6 +39,7 @@ class SentBuffers(Stateful):
                 sent[name] = tensor.detach() if name in rewritten else tensor
         self._model = model if sent else nn.Module()  # keeps no reference to a model of which nothing is sent
         self._sizes = {name: tensor.nbytes for name, tensor in sent.items()}
+        self._statistics = find_statistics(model)
         self.nbytes = sum(self._sizes.values())
         self._blended = [upcast_for_sum(buffer.clone()) for buffer in sent.values()]  # the running mean of `blend`
         self._dtypes = [buffer.dtype for buffer in sent.values()]
@@ -69,10 +71,10 @@ class SentBuffers(Stateful):
         received = {}
         for (name, mean), dtype, data in zip(blended.items(), self._dtypes, buffer_bytes, strict=True):
             received[name] = data.clone().view(dtype).view_as(mean).to(mean.dtype)  # the clone aligns the bytes
-        pooled = pool_buffers([received, blended], [weight, 1 - weight]) if weight < 1 else received
+        pooled = pool_buffers([received, blended], self._statistics, [weight, 1 - weight]) if weight < 1 else received
         for name, mean in blended.items():
             values = pooled[name]
-            if weight < 1 and is_statistic(name, mean):  # a running maximum may begin at -inf, which no mean leaves
+            if weight < 1 and name in self._statistics:  # a running maximum may begin at -inf, which no mean leaves
                 values = torch.where(mean.isfinite(), values, received[name])
             mean.copy_(values)
         return vector

@@ -21,8 +21,8 @@ from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
-from harness.state.buffers import is_statistic
 from harness.state.parameters import trainable, unfrozen
+from harness.state.statistics import find_statistics
 
 
 def passes_then_average(
@@ -88,9 +88,8 @@ class WithLoss(nn.Module):
         self.has_buckets = len(sparse) < len(trainable(model))
         parameters = self.named_parameters(remove_duplicate=False)
         self._ddp_params_and_buffers_to_ignore = [name for name, parameter in parameters if parameter in sparse]
-        for name, buffer in self.named_buffers(remove_duplicate=False):
-            if keeps_statistics and is_statistic(name, buffer):
-                self._ddp_params_and_buffers_to_ignore.append(name)
+        if keeps_statistics:
+            self._ddp_params_and_buffers_to_ignore += find_statistics(self)
         for module in model.modules():
             if isinstance(module, nn.Embedding | nn.EmbeddingBag) and sparse.isdisjoint(module.parameters()):
                 module.sparse = False  # it is none of the `tables`, so its gradient goes into the dense flat one

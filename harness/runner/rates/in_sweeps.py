@@ -22,6 +22,7 @@ from harness.environment.whole_files import explain_unwritable
 from harness.errors import UserError
 from harness.records.canonical import digest, to_json
 from harness.records.index import RunIndex, key
+from harness.records.masking import mask_settings
 from harness.records.migrations import searches
 from harness.runner.identity import identify_problem
 from harness.runner.rates.kept import write_fields
@@ -37,7 +38,7 @@ STARTS = "starts.json"
 
 def identify_task(config: DictConfig, setup: Setup) -> str:
     """Return the key of the jobs that share a target: their problem apart from the seed, and their metric."""
-    problem = OmegaConf.to_container(_set_seed(config, 0).problem, resolve=True)
+    problem = mask_settings(OmegaConf.to_container(_set_seed(config, 0).problem, resolve=True))
     target = setup.settings.target
     return digest([problem, setup.settings.weights.load, target.metric, target.rises, target.level])
 
