@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.settings import MEASURED_VERSION, TRACE_VERSION, VERSIONS
 from harness.data_files.stamps import UNKNOWN, file_stamp, get_content, has_changed, has_whole_content, select_content
-from harness.records import mixed_loss
+from harness.records import mixed_loss, stream_loss
 from harness.records.dependencies import get_setting, is_code, is_path, read_stamps
 from harness.records.places import Places
 
@@ -160,6 +160,9 @@ def _sort_stamps(run: ComparedRun, methods_modules: set[str]) -> dict[str, Stamp
     if definition := run.manifest.get(mixed_loss.KEY):
         loss = _File("loss", _read_value(run, "problem.loss"), "the evaluation of a loss of means and sums")
         by_setting[PROBLEM_CODE][loss] = {definition}
+    if samples := run.manifest.get(stream_loss.KEY):
+        loss = _File("loss", _read_value(run, "problem.dataset"), "the choice of a stream's samples for train/loss")
+        by_setting[PROBLEM_CODE][loss] = {samples}
     recorded = read_stamps(run.directory)
     if recorded:
         _add_code_stamps(by_setting, run, recorded, methods_modules)

@@ -8,5 +8,5 @@
 
 `alone` decides which rank the dataset's code sees. `cuts` keeps held-out rows of `datasets` out of the training set.
 `samples` copies and compares the samples. `sketch` hashes some of them during a run, and `overlap` compares
-those hashes. `coverage` proves an overlap.
+those hashes. `coverage` proves an overlap. `fair_sample` draws the samples that are evaluated.
 """

@@ -4,7 +4,7 @@ Every process reads the whole stream and takes its own positions, so that ranks 
 copies must then yield the same samples. The first ones are compared at once, and some later ones after the run.
 
 In a run that divides the stream, the indices from `(rank + 1) * SHARE_INDICES` on are the positions in that rank's
-share. Lower ones still mean the whole stream, whose first samples serve dry runs and evaluation.
+share. Lower ones still mean the whole stream, whose first samples serve dry runs.
 """
 
 import threading
@@ -21,6 +21,7 @@ from harness.errors import UserError
 from harness.problems.streams.alone import LOCK, alone, lacks_variables
 from harness.problems.streams.cursor import Cursor
 from harness.problems.streams.division import GIVE_A_SEED, REPETITIONS, find_division
+from harness.problems.streams.fair_sample import FairSample, draw_training_sample
 from harness.problems.streams.libraries import SeededWebDataset, is_of_datasets, is_webdataset, seed_webdataset
 from harness.problems.streams.part import Division, StreamSource
 from harness.problems.streams.samples import Fingerprint
@@ -44,13 +45,13 @@ def is_stream(dataset: Any) -> bool:
 class Stream:
     """Reads an iterable dataset's samples by position, in bounded memory. A pickled `Stream` holds no samples.
 
-    `len` counts the *head*: the first samples, which are kept, so that evaluations may read them in any order.
+    `len` counts the *head*: the first samples, which are kept, so that checks may read them in any order.
 
     Args:
         make: a picklable function that returns a new copy of the dataset.
         field: the setting that names the dataset.
         seed: the seed of the global generators that the dataset draws from.
-        head_samples: the largest number of samples in the head.
+        head_samples: the largest number of samples in the head, and in `training_sample`.
         epoch_samples: the number of samples in an epoch; None for the dataset's `len`, if it has one.
         make_divided: returns the dataset for a run that divides the stream; None for `make`.
 
@@ -102,7 +103,8 @@ class Stream:
         self._kept = min(_WINDOW_SAMPLES, _WINDOW_BYTES // self.sample_bytes)  # the samples in a cursor's window
 
     def __getstate__(self) -> dict[str, Any]:
-        return {name: value for name, value in vars(self).items() if name != "_head"} | {"_cursors": [], "shares": {}}
+        state = {name: value for name, value in vars(self).items() if name not in ("_head", "training_sample")}
+        return state | {"_cursors": [], "shares": {}}
 
     def __len__(self) -> int:
         return len(self._head)
@@ -145,6 +147,11 @@ class Stream:
     def sketches(self) -> list[Sketch]:
         """The sketch of the cursor that has read furthest in this process, if there is one."""
         return [cursor.sketch for cursor in sorted(self._cursors, key=lambda cursor: cursor.position)[-1:]]
+
+    @cached_property
+    def training_sample(self) -> FairSample:
+        """The samples on which `train/loss` is measured. Each process that evaluates draws them once."""
+        return draw_training_sample(self, self._head_samples, self._seed)
 
     @cached_property
     def is_repeatable(self) -> bool:

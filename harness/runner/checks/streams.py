@@ -77,6 +77,14 @@ def check_division(setup: Setup) -> list[str]:
     return []
 
 
+def draw_training_sample(setup: Setup) -> list[str]:
+    """Read the samples of `train/loss` now, so that the workers do not wait for that in their first evaluation."""
+    stream = get_stream(setup)
+    if stream is not None and not setup.problem._old_ways.has_first_training_samples:
+        _ = stream.training_sample
+    return []
+
+
 def _describe_shares(setup: Setup, stream: Stream, division: Division) -> list[str]:
     """Return the notes on a stream of which each worker reads its own share. `Division` explains the flags."""
     field = stream.field  # the setting that names the stream

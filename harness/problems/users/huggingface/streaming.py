@@ -32,7 +32,7 @@ _SHARDS_OF_RANK = 16  # a set that `save_to_disk` has written is cut for up to t
 class StreamedTokens:
     """Gives a stream of windows the interface of `Tokens` that `Windows` uses."""
 
-    stream: Stream
+    stream: Stream | list[np.ndarray]
     context: int
 
     def read(self, start: int, stop: int) -> np.ndarray:
@@ -48,7 +48,7 @@ def training_stream(problem: CausalLM) -> Stream:
 
 
 def streamed_corpus(problem: CausalLM, train: Stream) -> Corpus:
-    """Return the first samples of the training stream and of the test set, which are evaluated."""
+    """Return the first samples of the training stream, and the samples of the test set that are evaluated."""
     reader = CorpusReader(problem)
     context = problem.context
     if problem.test_path:
@@ -66,6 +66,15 @@ def streamed_corpus(problem: CausalLM, train: Stream) -> Corpus:
     files = tree_stamp(os.path.expanduser(str(problem.dataset)), os.devnull)  # a data set on the Hub has no files
     version = joined([files, train.version, reader.tokenizer_stamp, *reader.stamps])
     return Corpus(Windows(StreamedTokens(train, context), 0, len(train)), test, version)
+
+
+def choose_training_windows(problem: CausalLM) -> Windows:
+    """Return the windows from which `train/loss` takes its samples: a fair sample of a stream, and otherwise all."""
+    if problem.training_stream is None or problem._old_ways.has_first_training_samples:
+        return problem._corpus.train
+    sample = problem.training_stream.training_sample
+    windows = sample.read(sample.positions)
+    return Windows(StreamedTokens(windows, problem.context), 0, len(windows))
 
 
 def packed(documents: Iterable[list[int]], context: int) -> Iterator[np.ndarray]:

@@ -17,8 +17,6 @@ from own_models import assert_equal
 from own_streams import GLOBAL_BATCH, LENGTH, STEPS, by_pytorch, sample
 from small_runs import NATIVE, UNTRAINED
 from stream_runs import NEEDS, REFUSED, WORKERS, composed, executed, weights
-from torch.nn.functional import cross_entropy
-from torch.utils.data import default_collate
 
 from harness.api.objects import as_settings
 from harness.core.checkpoints.attempt import Attempt
@@ -163,15 +161,6 @@ def test_reading_leaves_the_random_generators_and_torchruns_rank_unchanged(monke
     assert [label for _, label in stream.__getitems__([0, 1, 2])] == [0, 1, 2]
     assert torch.equal(state, torch.get_rng_state()) and own_streams.os.environ["RANK"] == "1"
     assert not torch.distributed.is_initialized()
-
-
-def test_losses_are_evaluated_on_the_first_samples_of_a_stream():
-    more = "problem.test_dataset=own_streams.Finite", "problem.evaluated_samples=30"
-    problem = composed("Endless", "sgd", *more)[0].problem
-    found = problem.evaluate(model := problem.build_model(torch.device("cpu"), 0))
-    for key, count in (("train/loss", 30), ("eval/loss", LENGTH)):
-        inputs, labels = default_collate([*map(sample, range(count))])
-        assert found[key] == pytest.approx(cross_entropy(model(inputs), labels).item(), rel=1e-12)
 
 
 def test_a_run_reports_the_size_of_an_epoch_and_the_end_of_its_stream(tmp_path):

@@ -315,6 +315,17 @@ def test_a_streamed_test_split_is_sampled_and_read_as_a_stored_one_is(documents)
         assert made._copy_for_summary().evaluate(model)["eval/loss"] == pytest.approx(whole, rel=1e-12)
 
 
+def test_the_training_loss_of_a_stream_has_samples_from_all_of_it(documents):
+    usual = {"path": None, "dataset": "rows.jsonl", "test_fraction": 0, "evaluated_samples": 3, "dtype": "float64"}
+    whole = problem(**usual)
+    streamed = problem(**usual, streaming=True)
+    sample = streamed.training_stream.training_sample
+    assert sample.num_read == whole.num_samples and sample.positions != [0, 1, 2]
+    model = whole.build_model(CPU, 0).eval()
+    expected = whole.loss(model, torch.tensor(sample.positions)).item()
+    assert streamed.evaluate(model)["train/loss"] == pytest.approx(expected, rel=1e-12)
+
+
 def test_a_stream_holds_out_its_first_samples(documents):
     usual = {"path": None, "dataset": "rows.jsonl", "evaluated_samples": 3, "dtype": "float64"}
     whole, streamed = problem(**usual, test_fraction=0), problem(**usual, streaming=True, max_samples=2)
