@@ -8,6 +8,7 @@ task: auto  # classification, regression, or auto: classification if the labels 
 ignore: []  # the names or positions of columns to leave out, such as [id]
 categorical: []  # columns that are categories whatever they look like, such as [zip_code]
 keep_row_numbers: false  # train also on columns that only number the rows, such as Id; in a sorted file they give the label away
+na_is_missing: false  # leave out the rows whose user or declared class is spelled NA, null, ? or the like; otherwise only an empty cell is missing there
 decimal: auto  # the decimal separator: point, comma, or auto to tell it from the numbers
 test_path: null  # the test set, a file with the same columns; null to hold out test_fraction
 download: false  # fetch an address in path or test_path into the user's cache

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import numpy as np
 
-from harness.data_files.cells import MISSING
 from harness.data_files.known_ratings import Ratings
 from harness.data_files.table import NOTHING, TableLayout
 from harness.data_files.text import opened
@@ -35,7 +34,7 @@ def read_text_ids(path: Path, form: TableLayout) -> tuple[Ratings, list[list[str
         try:
             *ids, rating = _split_fields(line, form)
             values.append(float(rating.replace(",", ".")))
-            has_bad_id = any(name.lower() in MISSING or _NO_ID.fullmatch(name) for name in ids)
+            has_bad_id = any(not name or _NO_ID.fullmatch(name) for name in ids)
             if has_bad_id or not math.isfinite(values[-1]):
                 raise ValueError(line)
         except (ValueError, IndexError, csv.Error) as error:

@@ -10,21 +10,22 @@ from harness.data_files.cells import NO_NUMBER, cleaned, folded
 _WHOLE = re.compile(r"(-?\d+)[.,](00?|0{4,})")
 _PLAIN_NUMBER = re.compile(r"\d+(\.0+)?")
 _ROUNDED = re.compile(r"\d([.,]\d{1,5})?E\+\d\d")  # a spreadsheet shows long ids with six digits at most
-_GIVEN_NAMES = ("Na", "Nan")  # people's names, although in lower case they would spell a missing value
 
 
 def name_user(value: object) -> str:
     """Return the name of the user that a cell or a part of a sample holds; "" if the user is missing.
 
-    >>> [name_user(value) for value in (7, 7.0, " 7,0", "7.10", "007", None, float("nan"), "N/A", "Nan")]
-    ['7', '7', '7', '7.10', '007', '', '', '', 'Nan']
+    A text is a name however it is spelled, since NA may be Namibia. Only None, NaN and their like are missing.
+
+    >>> [name_user(value) for value in (7, 7.0, " 7,0", "7.10", "007", None, float("nan"), "NA", "None")]
+    ['7', '7', '7', '7.10', '007', '', '', 'NA', 'None']
     """
     if hasattr(value, "tolist"):  # a tensor, or an array or a scalar of NumPy
         value = value.tolist()
     if isinstance(value, list) and len(value) == 1:
         return name_user(value[0])
     name = cleaned(str(value))
-    if name.lower() in NO_NUMBER and name not in _GIVEN_NAMES:
+    if not isinstance(value, str) and name.lower() in NO_NUMBER:
         return ""
     whole = _WHOLE.fullmatch(name)
     return whole[1] if whole else name

@@ -7,6 +7,9 @@ becomes the column's mean, with a flag. Text becomes one-hot categories, and a c
 zeros. Names, ids and dates are left out: columns with more than 1,000 different texts, or with more than both 20 and
 half the rows. So are row numbers, columns without a name, rows without a label, and training rows without a user.
 
+A cell such as NA or ? is missing in a column of numbers, and in a label that nobody has declared to be classes. In
+declared classes and among the users it is a name like any other, unless `problem.na_is_missing` is set.
+
 The loss of a regression is the mean squared error of standardised labels, while `eval/rmse` has the label's unit.
 """
 
@@ -20,7 +23,7 @@ from unicodedata import normalize
 import numpy as np
 import torch
 
-from harness.data_files.cells import MISSING, TEXT, folded, listed, numbered_texts
+from harness.data_files.cells import MISSING, NO_NUMBER, TEXT, folded, listed, numbered_texts
 from harness.data_files.columns import Columns
 from harness.data_files.user_names import name_user
 from harness.environment.limits import free_bytes
@@ -33,6 +36,7 @@ _MOST_CATEGORIES = 1000
 _RARE = 0.01  # the fraction of test rows that may have rare classes which the training file lacks
 _DISTINCT = 0.95  # at least this fraction of the rows must have different numbers; the rest may lack or repeat one
 _ID_NAME = re.compile(r"(^|[\W_])(?i:id)$|[a-z]I[dD]$|^(?i:index|idx|row)$")  # such as customer_id and PassengerId
+_GIVEN_NAMES = ("Na", "Nan")  # people's names, although in lower case they would spell a missing value
 
 
 class Encoded(NamedTuple):
@@ -47,6 +51,7 @@ class Encoded(NamedTuple):
         users: the users of the training rows.
         all_users: the distinct users of all rows of the training file, even of the held-out ones.
         row_numbers: the columns that were left out because they number the rows.
+        has_na_names: whether a declared class or a user is spelled like a missing value.
     """
 
     train: tuple[torch.Tensor, ...]
@@ -59,6 +64,7 @@ class Encoded(NamedTuple):
     users: np.ndarray | None = None
     all_users: Sequence[str] = ()
     row_numbers: Sequence[str] = ()
+    has_na_names: bool = False
 
 
 class _Users(NamedTuple):
@@ -80,10 +86,7 @@ def encode(problem: Table, files: Sequence[Path]) -> Encoded:
     columns = reading.columns
     labels = reading.labels
     first_rows = len(reading.files[0].lines)  # the number of rows of the training file; those of a test file follow
-    if _is_numeric(labels):
-        has_label = ~np.isnan(labels)
-    else:
-        has_label = np.array([label.lower() not in MISSING for label in labels])
+    has_label = _find_labelled_rows(problem, reading)
     train, test = _split(problem, np.flatnonzero(has_label), first_rows)
     users = _find_users(problem, reading.files[0], train)
     train = users.rows
@@ -121,12 +124,50 @@ def encode(problem: Table, files: Sequence[Path]) -> Encoded:
     notices += [*reading.notices, *label_notices, *users.notices]
     notices += [] if _is_numeric(labels) else _warn_of_similar_classes(labels[rows])
     if not has_label.all():
-        notices.append(f"rows without a label are left out: {(~has_label).sum():,} of {len(has_label):,}")
+        notices.append(_describe_unlabelled_rows(problem, labels, has_label))
     train_set, test_set = ((features[part], targets[part]) for part in (slice(count), slice(count, None)))
     mean = float(labels[rows][:count].mean()) if targets.is_floating_point() else 0.0
     choices = [*reading.choices, *users.choices, *(f"without {name}" for name in numbering)]
-    all_users = _list_all_users(problem, reading.files[0])
-    return Encoded(train_set, test_set, num_outputs, scale, notices, choices, mean, users.names, all_users, numbering)
+    has_na_names = _has_na_names(problem, reading)
+    if has_na_names and not problem.na_is_missing:
+        choices.append("NA as a name")
+    all_users = sorted({_name_user(problem, cell) for cell in _list_user_cells(problem, reading.files[0])} - {""})
+    return Encoded(
+        train_set, test_set, num_outputs, scale, notices, choices, mean, users.names, all_users, numbering, has_na_names
+    )
+
+
+def _find_labelled_rows(problem: Table, reading: TableRows) -> np.ndarray:
+    """Return whether each row has a label."""
+    if _is_numeric(reading.labels):
+        return ~np.isnan(reading.labels)
+    if reading.has_declared_classes and not problem.na_is_missing:
+        return reading.labels != ""
+    return np.array([label.lower() not in MISSING for label in reading.labels])
+
+
+def _describe_unlabelled_rows(problem: Table, labels: np.ndarray, has_label: np.ndarray) -> str:
+    notice = f"rows without a label are left out: {(~has_label).sum():,} of {len(has_label):,}"
+    spellings = set() if _is_numeric(labels) else set(labels[~has_label].tolist()) - {""}
+    if not spellings or problem.na_is_missing:
+        return notice
+    return f"{notice}; if {min(spellings)!r} is a class, add {problem.label} to problem.categorical"
+
+
+def _has_na_names(problem: Table, reading: TableRows) -> bool:
+    """Return whether `problem.na_is_missing` decides about some class or user."""
+    classes = set(reading.labels.tolist()) if reading.has_declared_classes else set()
+    if any(label and label.lower() in MISSING for label in classes):
+        return True
+    return any(map(_is_na_user, _list_user_cells(problem, reading.files[0])))
+
+
+def _is_na_user(cell: str) -> bool:
+    return bool(cell) and cell.lower() in NO_NUMBER and cell not in _GIVEN_NAMES
+
+
+def _name_user(problem: Table, cell: str) -> str:
+    return "" if problem.na_is_missing and _is_na_user(cell) else name_user(cell)
 
 
 def _find_row_numbers(columns: dict[str, np.ndarray], first_rows: int, has_classes: bool) -> list[str]:
@@ -152,11 +193,10 @@ def _is_row_number(name: str, values: np.ndarray) -> bool:
     return bool(counts_rows or _ID_NAME.search(name))
 
 
-def _list_all_users(problem: Table, table: Columns) -> list[str]:
+def _list_user_cells(problem: Table, table: Columns) -> set[str]:
     if problem.user is None:
-        return []
-    spellings = set(table.cells[table.name(str(problem.user), "problem.user")].tolist())
-    return sorted(set(map(name_user, spellings)) - {""})
+        return set()
+    return set(table.cells[table.name(str(problem.user), "problem.user")].tolist())
 
 
 def _find_users(problem: Table, table: Columns, train: np.ndarray) -> _Users:
@@ -165,7 +205,7 @@ def _find_users(problem: Table, table: Columns, train: np.ndarray) -> _Users:
         return _Users(train)
     cells = table.cells[table.name(str(problem.user), "problem.user")][train]
     spellings, index = numbered_texts(cells)
-    names = list(map(name_user, spellings))
+    names = [_name_user(problem, spelling) for spelling in spellings]
     users = np.array(names, TEXT)[index]
     is_missing = users == ""
     choices = ["users as numbers"] if len(set(names)) < len(names) else []  # several spellings name the same user

@@ -44,6 +44,7 @@ class Table(MLP):
     header: bool | None = optional(None)
     metrics: dict[str, Any] = optional({})
     keep_row_numbers: bool = reading_option(True)
+    na_is_missing: bool = reading_option(True)
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -123,7 +124,8 @@ class Table(MLP):
     @property
     @override
     def _inert_settings(self) -> tuple[str, ...]:
-        return () if self._encoded.row_numbers else ("keep_row_numbers",)  # no column was left out as a row number
+        effects = {"keep_row_numbers": self._encoded.row_numbers, "na_is_missing": self._encoded.has_na_names}
+        return tuple(name for name, has_effect in effects.items() if not has_effect)
 
     @property
     def _encoded(self) -> Encoded:

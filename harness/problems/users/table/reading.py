@@ -23,6 +23,7 @@ class TableRows(NamedTuple):
         columns: the values of each feature column, as float64 or text; `labels` likewise.
         files: the cells of each file, for messages.
         categorical: the columns that the user has declared to be categories.
+        has_declared_classes: whether the labels are text, and `categorical` or the task declares them to be classes.
         choices: the decisions that were made in reading, such as stripping a unit. They enter the data's version.
     """
 
@@ -30,6 +31,7 @@ class TableRows(NamedTuple):
     labels: np.ndarray
     files: list[Columns]
     categorical: set[str]
+    has_declared_classes: bool
     notices: list[str]
     choices: list[str]
 
@@ -68,7 +70,8 @@ def read(problem: Table, files: Sequence[Path]) -> TableRows:
         examples = listed(list(dict.fromkeys(table.cells[label][:1000].tolist()))[:3])
         choices.append(f"column {label}")
         notices.append(f"problem.label={problem.label} is the column {label}, with values such as {examples:.60}")
-    return TableRows(columns, columns.pop(label), [table, *tests], categorical, notices, choices)
+    has_declared_classes = label in categorical or (problem.task == "classification" and label not in numbers)
+    return TableRows(columns, columns.pop(label), [table, *tests], categorical, has_declared_classes, notices, choices)
 
 
 def has_quantities(cells: np.ndarray) -> bool:

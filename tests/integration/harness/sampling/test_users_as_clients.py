@@ -203,10 +203,12 @@ def test_users_of_a_table_are_read_as_people_save_them(table, tmp_path):
     rows = "".join(f"{cell},{index},{index % 2}\n" for index, cell in enumerate(cells))
     (tmp_path / "rows.csv").write_text(f"writer,size,kind\n{rows}")
     run, notes = checked(*CLIENTS, *table, "problem.user=writer", "algorithm.learning_rate=0.01")
-    assert run.problem.user_of_sample.tolist() == ["7"] * 4 + ["Ann", "ann", "Nan"]
-    assert run.problem.num_samples == 7
-    assert any("without a user" in note and "3 of 10" in note and "line 8" in note for note in notes)
+    assert run.problem.user_of_sample.tolist() == ["7"] * 4 + ["Ann", "ann", "NA", "#N/A", "Nan"]
+    assert run.problem.num_samples == 9
+    assert any("without a user" in note and "1 of 10" in note and "line 8" in note for note in notes)
     assert any("'Ann' and 'ann'" in note for note in notes)
+    as_stored = setup(*CLIENTS, *table, "problem.user=writer", "problem.na_is_missing=true").problem
+    assert as_stored.user_of_sample.tolist() == ["7"] * 4 + ["Ann", "ann", "Nan"]
 
 
 def test_similar_users_of_ratings_are_noted(tmp_path):

@@ -98,8 +98,9 @@ def test_long_ids_stay_distinct(tmp_path):
         'user;movie;stars\n王;"A; 1,000";2,5\n李;B;3\n王;B;4\n',
         "jö\tx\t2.5\njä\ty\t3\njö\ty\t4\n".encode("cp1252"),
         f"{2**64 + 1},1,2.5\n{2**64},2,3\n{2**64 + 1},2,4\n",
+        "null,N/A,2.5\nNA,nan,3\nnull,nan,4\n",
     ],
-    ids=["header", "no header", "digits first", "quotes", "Windows", "beyond int64"],
+    ids=["header", "no header", "digits first", "quotes", "Windows", "beyond int64", "spelled as missing"],
 )
 def test_text_ids_are_numbered(tmp_path, content):
     ratings = read(write(tmp_path, "ratings.csv", content))
@@ -112,7 +113,7 @@ DAMAGED = [
     ("a line that is too short", "1 2 3\n4 5\n", "line 2: .* got '4 5'"),
     ("an id with a fraction", "1,2,3\n1.5,3,4\n", "line 2: .* the ids whole"),
     ("an id that a spreadsheet has rounded", "1,2,3\n7.65612E+16,3,4\n", "line 2: .* rounded long ids"),
-    ("a missing id", "user,item,rating\nann,B0,5\nNA,B0,5\n", "line 3: .* got 'NA,B0,5'"),
+    ("a missing id", "user,item,rating\nann,B0,5\n,B0,5\n", "line 3: .* got ',B0,5'"),
     ("text ids twice", "bob,B0,5\nann,B1,4\nbob,B0,3\n", "two ratings of item B0 by user bob"),
     ("nan", "1,2,3\n1,3,nan\n", "line 2: .* got '1,3,nan'"),
     ("nothing", "1,2,3\n1,3,\n", "line 2: .* got '1,3,'"),

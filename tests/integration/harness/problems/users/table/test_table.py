@@ -3,6 +3,7 @@
 import gzip
 import io
 import json
+import re
 
 import pandas as pd
 import pytest
@@ -77,7 +78,27 @@ def test_every_file_format_gives_the_same_rows(table, form):
     features, labels = problem.gather(torch.arange(problem.num_samples))
     assert features.tolist() == [[-1, 0, 0, 1], [0, 1, 1, 0], [1, 0, 0, 1]]  # size, its absence, Bonn, Köln
     assert labels.tolist() == [1, 0, 0]
-    assert problem.notices()[-1] == "rows without a label are left out: 1 of 4"
+    assert problem.notices()[-1].partition(";")[0] == "rows without a label are left out: 1 of 4"
+
+
+@pytest.mark.parametrize("declaration", [{"categorical": ["kind"]}, {"task": "classification"}], ids=str)
+@pytest.mark.parametrize("form", ["to_csv", "to_json", "to_parquet"])
+def test_a_declared_class_is_not_missing_because_of_its_spelling(table, form, declaration):
+    classes = ["EU", "NA", "None", "null", "nan", "N/A", "?"]
+    frame = pd.DataFrame({"x": [0.5 + row for row in range(8)], "kind": [*classes, None]})
+    content = frame.to_json(orient="records", lines=True) if form == "to_json" else getattr(frame, form)()
+    problem = table(content, **declaration)
+    assert problem.train[1].tolist() == [sorted(classes).index(name) for name in classes]
+    as_stored = table(content, **declaration, na_is_missing=True)
+    assert as_stored.num_samples == 2 and as_stored.data_version() != problem.data_version()
+    assert "na_is_missing" not in problem._inert_settings
+
+
+def test_an_undeclared_label_na_is_missing_and_the_note_names_the_setting(table):
+    problem = table("x,kind\n1.5,EU\n2.5,NA\n3.5,AF\n")
+    assert problem.num_samples == 2 and "'NA' is a class, add kind to problem.categorical" in problem.notices()[-1]
+    assert "na_is_missing" in problem._inert_settings
+    assert table("x,kind\n1.5,0\n2.5,NA\n3.5,1\n", task="classification").num_samples == 2
 
 
 def test_the_test_file_uses_the_decimal_separator_of_the_training_file(table, tmp_path):
@@ -321,16 +342,18 @@ def test_runs_from_before_row_numbers_were_left_out_compete_only_on_the_same_col
 
 
 @pytest.mark.slow
-def test_a_run_from_before_row_numbers_were_left_out_keeps_its_columns(tmp_path):
-    (tmp_path / "t.csv").write_text(text_of([["Id", "x", "kind"], *([i, i + 0.5, i // 20] for i in range(40))]))
+def test_a_run_from_before_two_settings_for_reading_keeps_its_columns_and_rows(tmp_path):
+    rows = ([i, i + 0.5, ("AF", "EU", "NA")[i // 20]] for i in range(60))
+    (tmp_path / "t.csv").write_text(text_of([["Id", "x", "kind"], *rows]))
     folder = tmp_path / "run"
     chosen = ["problem=table", f"problem.path={tmp_path / 't.csv'}", "problem.label=kind", "algorithm=sgd"]
     chosen += ["hardware=sim_ethernet", "baseline=none", "tracking=files", "budget.epochs=2", "budget.observations=1"]
     chosen += ["checkpoint.every_epochs=1", "checkpoint.keep=1", f"runs_dir={tmp_path}", f"hydra.run.dir={folder}"]
-    assert command(*chosen, "~problem.keep_row_numbers").returncode == 0
-    for file in [folder / "manifest.json", *folder.glob(".hydra/*.yaml")]:  # an earlier command had no such override
-        file.write_text(file.read_text().replace("~problem.keep_row_numbers", "seed=0"))
+    chosen += ["problem.categorical=[kind]", "~problem.keep_row_numbers", "~problem.na_is_missing"]
+    assert command(*chosen).returncode == 0
+    for file in [folder / "manifest.json", *folder.glob(".hydra/*.yaml")]:  # an earlier command had no such overrides
+        file.write_text(re.sub(r"~problem\.\w+", "seed=0", file.read_text()))
     done = command(f"resume={folder}", "budget.epochs=3")
     assert done.returncode == 0, done.stderr
-    assert "from 2 numeric" in done.stdout + done.stderr
+    assert "2 classes, from 2 numeric" in done.stdout + done.stderr
     assert "were changed" not in done.stdout + done.stderr
