@@ -17,7 +17,7 @@ Content decides for the files that were hashed whole, and time stamps for the ot
 
 In doubt a baseline is measured again, for example if one of its files changed during the run. So is one whose initial
 loss differs from the run's. Data on a server, or in a file that only native code opens and no setting names, are known
-only by that loss and by their samples (`problems/sample_stamps.py`). A problem's `data_version()` covers the rest.
+only by that loss and by their samples (`runner/sample_stamps.py`). A problem's `data_version()` covers the rest.
 """
 
 import gzip

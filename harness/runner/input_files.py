@@ -13,11 +13,11 @@ from typing import Any
 from harness.core.contract import interleaving
 from harness.data_files.datasets import locate
 from harness.environment.hidden import scrubbed
-from harness.problems.sample_stamps import stamp_samples
 from harness.records.canonical import digest
 from harness.records.changed_files import ChangedFile
 from harness.records.dependencies import SAMPLES, Dependencies
 from harness.runner.identity import describe_problem
+from harness.runner.sample_stamps import stamp_samples
 from harness.runner.setup import Setup
 from harness.settings.folders import shown
 from harness.state.weights import files_of

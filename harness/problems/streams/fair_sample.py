@@ -13,10 +13,11 @@ from harness.errors import UserError
 from harness.problems.streams.cursor import Cursor
 from harness.problems.streams.samples import copied
 from harness.state.fingerprints import take_fingerprint
-lazy from harness.problems.evaluation.tested_samples import FOR_SUMMARY, FOR_UNKNOWN_LENGTH
 lazy from harness.problems.streams.stream import Stream
 
 READ_BYTES = 2**32  # the samples that are read for the loss of a training stream have at most this size in all
+_USUAL_MULTIPLE = 64  # of a training stream, this many times the kept samples are read
+_WHOLE_MULTIPLE = 256  # one whose length is at most this many times the kept samples is read whole
 _LONG_SAMPLES = 4096  # the progress is shown if more samples may be read
 _REPEATED = 32  # a stream has begun again if this many samples after its length are repetitions
 
@@ -79,8 +80,8 @@ def draw_training_sample(stream: Stream, kept: int, seed: int) -> FairSample:
     without a length. The limits count samples and bytes, but not seconds, since a run and its baseline must agree.
     A damaged sample is left to the run to report, which may end before it.
     """
-    most = FOR_UNKNOWN_LENGTH * kept
-    if stream.length is not None and most < stream.length <= FOR_SUMMARY * kept:
+    most = _USUAL_MULTIPLE * kept
+    if stream.length is not None and most < stream.length <= _WHOLE_MULTIPLE * kept:
         most = stream.length
     most = min(most, max(kept, READ_BYTES // stream.sample_bytes))
     return draw_fair_sample(stream, kept, most, seed, may_fail=True)

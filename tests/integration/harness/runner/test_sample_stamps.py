@@ -11,7 +11,7 @@ from small_study import CHOICES, run_study, write_study
 from torch.utils.data import Dataset, TensorDataset
 
 import twinclock
-from harness.problems.sample_stamps import stamp_samples
+from harness.runner.sample_stamps import stamp_samples
 
 VALUES = torch.randn(4096, 2, generator=torch.Generator().manual_seed(0))
 LABELS = (VALUES[:, 0] > 0).long()
