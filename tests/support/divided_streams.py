@@ -1,5 +1,6 @@
 """Streams that divide themselves as users write them, and functions that read their shares without a run."""
 
+import itertools
 import os
 import random
 
@@ -160,6 +161,22 @@ class ShuffledByRank(IterableDataset):
 class DividedAfterShuffleByRank(IterableDataset):
     def __iter__(self):
         return map(sample, of_rank(random.Random(dist.get_rank()).sample(range(400), 400)))
+
+
+class EndlessAfterShuffleByRank(DividedAfterShuffleByRank):
+    def __iter__(self):
+        return itertools.cycle(super().__iter__())
+
+
+class NewSharesInEachRound(IterableDataset):
+    def __iter__(self):
+        for number in itertools.count():
+            yield from map(sample, of_rank(random.Random(number).sample(range(400), 400)))
+
+
+class UnseededOrderOfRank(IterableDataset):
+    def __iter__(self):
+        return map(sample, random.Random(f"{dist.get_rank()} {os.urandom(8)}").sample(range(400), 400))
 
 
 class DrawnWithReplacement(IterableDataset):

@@ -69,8 +69,8 @@ def check_division(setup: Setup) -> list[str]:
         return []
     division = divide_stream(setup)
     if division is not None:
-        if not setup.problem._old_ways.only_warns_about_data:
-            check_first_samples(stream.source, division)
+        if not setup.problem._old_ways.skips_test_of_shares:
+            check_first_samples(stream, division)
         return _describe_shares(setup, stream, division) + _describe_resuming(setup, stream.field, division)
     if stream.may_divide and count_shares(setup) > 1 and not setup.data.servers():
         return [f"every worker reads all of {stream.field}: with data=sharded each reads only its share"]

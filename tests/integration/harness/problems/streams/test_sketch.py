@@ -36,7 +36,8 @@ def run(kind, folder, *more):
     return outcome_of(setup, folder)
 
 
-def test_a_run_says_how_many_samples_a_shuffle_by_rank_gives_to_both_workers(tmp_path):
+def test_an_earlier_run_says_how_many_samples_a_shuffle_by_rank_gives_to_both_workers(tmp_path, monkeypatch):
+    monkeypatch.setattr(Problem, "_old_ways", OldWays(skips_test_of_shares=True))
     first, second = (shuffle(range(400), rank)[:200] for rank in range(2))
     summary = run("ShuffledByRank", tmp_path, "data=sharded").summary
     assert summary[OVERLAP] == len({*first} & {*second}) / 200
@@ -48,16 +49,19 @@ def test_a_run_does_not_warn_if_the_undivided_stream_has_each_sample_twice(tmp_p
 
 
 # Two independent halves have a quarter of the samples in common, and both lack another quarter.
-PROVED = r"problem.dataset overlap, so that 2\d% of its samples go to several .* and 2\d% to none: shuffle"
+PROVED = r"problem.dataset overlap, so that 2\d% of its samples go to several .* and 2\d% to none: use data=partitioned"
 
 
-def test_shares_that_repeat_some_samples_and_lack_others_are_refused_before_the_run(tmp_path):
+@pytest.mark.parametrize("kind", ["DividedAfterShuffleByRank", "EndlessAfterShuffleByRank", "ShuffledByRank"])
+def test_shares_that_overlap_are_refused_before_the_run_with_a_setting_that_works(kind, tmp_path):
     with pytest.raises(UserError, match=PROVED):
-        run("DividedAfterShuffleByRank", tmp_path, "data=sharded")
+        run(kind, tmp_path, "data=sharded")
+    outcome = run(kind, tmp_path, "data=partitioned")
+    assert outcome.failure is None and OVERLAP not in outcome.summary
 
 
 def test_a_run_of_an_earlier_release_is_only_warned_about_such_shares(tmp_path, monkeypatch):
-    monkeypatch.setattr(Problem, "_old_ways", OldWays(only_warns_about_data=True))
+    monkeypatch.setattr(Problem, "_old_ways", OldWays(only_warns_about_data=True, skips_test_of_shares=True))
     outcome = run("DividedAfterShuffleByRank", tmp_path, "data=sharded")
     assert outcome.failure is None and "probably overlap" in outcome.summary["run/warning"]
 
@@ -68,7 +72,7 @@ def test_an_overlap_that_the_first_samples_do_not_show_fails_the_run(tmp_path, m
     assert isinstance(failure, UserError) and re.search(PROVED, str(failure))
 
 
-@pytest.mark.parametrize("kind", ["ShuffledByRank", "DrawnWithReplacement", "EachTwice"])
+@pytest.mark.parametrize("kind", ["UnseededOrderOfRank", "NewSharesInEachRound", "DrawnWithReplacement", "EachTwice"])
 def test_equal_samples_in_two_shares_are_no_proof(kind, tmp_path):
     assert run(kind, tmp_path, "data=sharded").failure is None
 
