@@ -74,7 +74,7 @@ def prove_overlap(stream: Stream, division: Division, most_samples: int, most_s:
             parts.append(hashes)
         if not needs_whole_pass:
             return _describe_overlap(stream, whole[: sum(map(len, parts))], parts)
-        if has_ended and set().union(*parts) <= set(whole):
+        if has_ended and set[int]().union(*parts) <= set(whole):
             return _describe_overlap(stream, whole, parts)
     return ""
 

@@ -11,6 +11,7 @@ from small_study import CHOICES, run_study, write_study
 from torch.utils.data import Dataset, TensorDataset
 
 import twinclock
+from harness.problems.built_in.least_squares import LeastSquares
 from harness.runner.sample_stamps import stamp_samples
 
 VALUES = torch.randn(4096, 2, generator=torch.Generator().manual_seed(0))
@@ -51,6 +52,12 @@ class Unseeded(Augmented):
         return VALUES[index] + random.SystemRandom().random(), LABELS[index]
 
 
+class OwnProblem(LeastSquares):
+    @property
+    def labels(self) -> torch.Tensor:
+        return VALUES[: self.samples, 0]
+
+
 def take_stamps(dataset: str) -> dict[str, str]:
     settings = ["problem=custom", "++problem.model={_target_:torch.nn.Linear,in_features:2,out_features:2}"]
     settings += [f"problem.dataset={__name__}.{dataset}", f"problem.test_dataset={__name__}.{dataset}"]
@@ -74,6 +81,15 @@ def test_an_edit_changes_the_stamps(dataset: str, edited: slice, column: str, mo
     tensor[edited] = 1 - tensor[edited]
     monkeypatch.setitem(globals(), column, tensor)
     assert not before.items() & take_stamps(dataset).items()
+
+
+def test_a_users_own_problem_has_a_stamp_of_what_its_loss_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+    settings = ["problem=least_squares", "problem.samples=256", "algorithm=sgd", "hardware=sim_ethernet"]
+    assert stamp_samples(setup(*settings).problem) == {}
+    settings.append(f"problem._target_={__name__}.OwnProblem")
+    before = stamp_samples(setup(*settings).problem)
+    monkeypatch.setitem(globals(), "VALUES", VALUES.flip(0))
+    assert stamp_samples(setup(*settings).problem) != before
 
 
 def test_rounding_and_unseeded_augmentation_are_no_edit(monkeypatch: pytest.MonkeyPatch) -> None:

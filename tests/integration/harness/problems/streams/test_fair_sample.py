@@ -16,9 +16,14 @@ from torch.nn.functional import cross_entropy
 from torch.utils.data import IterableDataset, default_collate
 
 import twinclock
+from harness.commands.tune.cases import Case
+from harness.commands.tune.executing import run_case
+from harness.commands.tune.folder import begin
+from harness.commands.tune.journal import Journal
 from harness.problems.old_ways import OldWays
 from harness.problems.streams import fair_sample
 from harness.problems.streams.stream import Stream
+from harness.tuning.trials import Trial
 
 CODE = """
 import torch
@@ -92,3 +97,20 @@ def test_an_earlier_run_resumes_with_its_first_samples_and_is_kept_apart(tmp_pat
     assert runs.sort_values("seed")["problem.code_version"].tolist() == [1, 2]
     named = ["algorithm=all_reduce", "hardware=sim_ethernet", f"baseline='{old['run/id']}'"]
     assert "same samples of the stream" in command(*CHOICES, *named, cwd=tmp_path).stderr
+
+
+def test_an_earlier_tuning_resumes_with_its_first_samples(tmp_path: Path) -> None:
+    overrides = ["problem=custom", "problem.model=own_streams.model", f"problem.dataset={__name__}.SortedFiles"]
+    overrides += ["problem.loss=torch.nn.CrossEntropyLoss", "problem.evaluated_samples=16", "problem.epoch_samples=64"]
+    overrides += ["algorithm=sgd", "algorithm.learning_rate=0.1", "hardware=sim_ethernet", "budget.epochs=1"]
+    folder = begin(tmp_path, overrides)
+    trial = Trial(Case(tuple(overrides), None), (), 0, 1.0, kind="curve")
+    fair = run_case(Journal(folder).keep_definition(trial))
+    arguments = json.loads((folder / "arguments.json").read_text())
+    del arguments["stream_samples"]
+    (folder / "arguments.json").write_text(json.dumps(arguments))
+    journal = Journal(folder)
+    journal.add(trial, fair)  # like a line of an earlier release, this one does not state the first samples
+    resumed = journal.keep_definition(trial)
+    assert journal.get(resumed) == fair
+    assert resumed.case.stream_samples == "first" and run_case(resumed).curve[0] != fair.curve[0]
