@@ -23,6 +23,7 @@ from harness.records.migrations.manifests import TODAYS_WAYS
 from harness.records.mixed_loss import describe_mixed_loss
 from harness.records.outcome import Outcome
 from harness.records.record import Record, Status
+from harness.records.stream_loss import describe_stream_loss
 from harness.records.tracker import reporting_errors
 from harness.records.tracking import Tracker
 from harness.records.tracking.wandb_baseline import BaselineTracker
@@ -188,6 +189,7 @@ class _ScreenHandler(logging.Handler):
 def _describe_start(directory: Path, setup: Setup, info: RunInfo, notes: list[str]) -> dict[str, Any]:
     """Return the manifest of a new run."""
     entries = manifest(info, notes) | describe_mixed_loss(setup.problem) | describe_samples(setup.problem)
+    entries |= describe_stream_loss(setup.problem)
     if setup.settings.checkpoint.is_on:
         entries |= describe_resumable(setup, info.config, directory) | TODAYS_WAYS
         entries |= {"num_samples": setup.problem.num_samples, "step_samples": setup.update_samples}

@@ -13,6 +13,7 @@ from harness.commands.sweeps.plan import combinations
 from harness.errors import UserError, require
 from harness.records.canonical import digest
 from harness.records.mixed_loss import AVERAGED
+from harness.records.stream_loss import FAIR
 from harness.runner.baselines.origin import describe_hardware
 from harness.runner.baselines.setups import make_matching_baseline
 from harness.runner.build import build_setup
@@ -47,6 +48,7 @@ class Case:
         is_real: whether the run uses real hardware, and so needs this machine for itself.
         folder: the folder of the run's record; "" for a trial.
         mixed_loss: how the tuning evaluates a loss of means and sums (harness/records/mixed_loss.py).
+        stream_samples: the samples of a stream on which it measures `train/loss` (harness/records/stream_loss.py).
     """
 
     overrides: tuple[str, ...]
@@ -56,6 +58,7 @@ class Case:
     is_real: bool = False
     folder: str = ""
     mixed_loss: str | None = AVERAGED
+    stream_samples: str = FAIR
 
     def config(self, *more: str) -> DictConfig:
         """Compose the run's configuration with further overrides, and make it Hydra's current configuration.

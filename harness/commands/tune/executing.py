@@ -14,6 +14,7 @@ from harness.errors import UserError
 from harness.problems.old_ways import OldWays
 from harness.records.index import RunIndex
 from harness.records.mixed_loss import POOLED
+from harness.records.stream_loss import FIRST
 from harness.records.tracking import Files
 from harness.runner.baselines.training import measure_baseline
 from harness.runner.build import build_setup
@@ -54,8 +55,10 @@ def run_case(trial: Trial) -> Result:
         config = case.config(*overrides)
         with take_turn_to_load(config):
             setup, notices = check_setup(reuse_last_problem(build_setup(config, kept=[RATE])))
-        # A resumed tuning must evaluate a loss that mixes means and sums as it did at first: averaged, or pooled.
-        old_ways = OldWays(pools_mixed_loss=case.mixed_loss == POOLED)
+        # A resumed tuning must evaluate the loss as it did at first.
+        old_ways = OldWays(
+            pools_mixed_loss=case.mixed_loss == POOLED, has_first_training_samples=case.stream_samples == FIRST
+        )
         setup = replace(setup, problem=setup.problem._copy_with_old_ways(old_ways))
         setup = recall_own_steps(setup)  # a simulation reuses the real step times that the tuning has measured
         baseline = make_baseline_with(setup, trial.settings) if case.is_sequential else None

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from harness.errors import UserError, require, unwritable
-from harness.records import mixed_loss
+from harness.records import mixed_loss, stream_loss
 from harness.records.canonical import to_json
 from harness.records.migrations import formats
 from harness.records.migrations.asked_settings import list_answers
@@ -41,6 +41,7 @@ def begin(
         possible_paths = (argument.partition("=")[2] for argument in arguments)
         content: dict[str, Any] = {formats.KEY: formats.TUNING_FORMAT, "arguments": list(arguments)}
         content |= {mixed_loss.KEY: mixed_loss.AVERAGED, "default_problems": dict(default_problems or {})}
+        content[stream_loss.KEY] = stream_loss.FAIR
         content[TUNES_BATCH] = tunes_batch
         _built_in, *users_config_folders = folders(arguments)
         content |= places_entry(folder, users_config_folders, possible_paths)

@@ -15,7 +15,7 @@ from harness.commands.tune.cases import Case
 from harness.commands.tune.folder import MAY_CHANGE, read_arguments
 from harness.environment.json_lines import append_line, read_lines
 from harness.errors import UserError, unwritable
-from harness.records import mixed_loss
+from harness.records import mixed_loss, stream_loss
 from harness.records.canonical import to_json
 from harness.records.dependencies import WrittenFiles
 from harness.records.migrations.asked_settings import list_answers
@@ -94,10 +94,11 @@ class Journal:
         return None
 
     def keep_definition(self, trial: Trial) -> Trial:
-        """Return a trial that evaluates a loss which mixes means and sums as this tuning began: averaged, or pooled."""
+        """Return a trial that evaluates a loss of means and sums, and the loss of a stream, as this tuning began."""
         if self._command is None or not isinstance(trial.case, Case):
             return trial
-        return replace(trial, case=replace(trial.case, mixed_loss=self._saved[mixed_loss.KEY]))
+        case = replace(trial.case, mixed_loss=self._saved[mixed_loss.KEY], stream_samples=self._saved[stream_loss.KEY])
+        return replace(trial, case=case)
 
     def add(self, trial: Trial, result: Result) -> None:
         """Append a trial's result to the journal.
@@ -137,7 +138,8 @@ class Journal:
         overrides = tuple(re.sub(r"""['"\\]""", "", word) for word in relevant)
         hidden = tuple(word for word in case.hidden if not of_hydra(word))
         case = replace(case, overrides=overrides, hidden=hidden, config_dir=None, folder=Path(case.folder).name)
-        return replace(trial, case=case)
+        # All trials of a tuning use the same samples of a stream, and not all of its lines name them.
+        return replace(trial, case=replace(case, stream_samples=stream_loss.FAIR))
 
     def _find_record(self, trial: Trial, record: str) -> str | None:
         """Return where a trial's run folder is now; None if it is gone, or has no summary.

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from harness.problems.old_ways import OldWays
-from harness.records import mixed_loss
+from harness.records import mixed_loss, stream_loss
 from harness.records.migrations import formats, unrecorded_defaults
 from harness.records.migrations.formats import MANIFEST_FORMAT, Release, check_format, make_read_error, read_release
 from harness.records.migrations.names import rename_classes_
@@ -76,7 +76,9 @@ def read_old_ways(manifest: Manifest, checkpoint_format: int | None) -> OldWays:
         has_old_shards=checkpoint_format == 1,
         pools_mixed_loss=manifest.get(mixed_loss.KEY) == mixed_loss.POOLED,
         has_old_test_samples=manifest.get("curve_samples") == "first",
+        has_first_training_samples=manifest.get(stream_loss.KEY) == stream_loss.FIRST,
         only_warns_about_data=read_release(manifest) < (0, 23),
+        skips_test_of_shares=read_release(manifest) < (0, 27),
         keeps_wrappers=manifest.get("model_names") == "wrapped",
         takes_first_scalar=manifest.get("loss_choice") == "first",
     )
@@ -190,6 +192,12 @@ def _state_first_test_samples_(manifest: Manifest) -> None:
         manifest.setdefault("curve_samples", "first")
 
 
+def _state_first_training_samples_(manifest: Manifest) -> None:
+    """State that the run has measured `train/loss` on the first samples, in case its training set is a stream."""
+    if (manifest["config"].get("problem") or {}).get("dataset"):
+        manifest.setdefault(stream_loss.KEY, stream_loss.FIRST)
+
+
 def _state_wrappers_and_first_scalar_(manifest: Manifest) -> None:
     """State that a run with checkpoints has kept any wrappers of `torch.compile`, and minimised the first scalar."""
     if "num_samples" in manifest:
@@ -246,6 +254,7 @@ STEPS: tuple[tuple[Release, Callable[[Manifest], None]], ...] = (
     ((0, 20), _add_class_defaults_),
     ((0, 22), _state_first_test_samples_),
     ((0, 23), _state_wrappers_and_first_scalar_),
+    ((0, 26), _state_first_training_samples_),
     ((0, 26), _state_target_mode_),
     ((0, 26), _hide_secrets_),
 )

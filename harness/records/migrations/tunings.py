@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from harness.records import mixed_loss
+from harness.records import mixed_loss, stream_loss
 
 TUNES_BATCH = "tunes_batch"  # whether the rows tune the batch sizes that are not typed
 _WITH_LAYERS = ("model_parallel", "pipedream", "pipeline", "tensor_parallel")
@@ -13,12 +13,14 @@ _WITH_LAYERS = ("model_parallel", "pipedream", "pipeline", "tensor_parallel")
 def migrate_tuning_(content: dict[str, Any], built_in: Sequence[str]) -> None:
     """State how a tuning up to release 0.12 has evaluated a mixed loss, and the default problems up to release 0.20.
 
-    Up to release 0.21, a tuning tuned only the batch size of its baseline by default.
+    Up to release 0.21, a tuning tuned only the batch size of its baseline by default. Up to release 0.26, it measured
+    the loss of a stream on the first samples.
 
     Args:
         built_in: the names of the algorithms in conf/.
     """
     content.setdefault(mixed_loss.KEY, mixed_loss.POOLED)
+    content.setdefault(stream_loss.KEY, stream_loss.FIRST)
     content.setdefault(TUNES_BATCH, False)
     if "default_problems" not in content:
         problems = {name: "digits_mlp" if name in _WITH_LAYERS else "logistic_regression" for name in built_in}

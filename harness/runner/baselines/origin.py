@@ -14,6 +14,7 @@ from harness.records.manifest import host, versions
 from harness.records.masking import mask_settings
 from harness.records.mixed_loss import describe_mixed_loss
 from harness.records.record import Record
+from harness.records.stream_loss import describe_stream_loss
 from harness.runner.input_files import collect_dependencies
 from harness.runner.setup import Setup
 from harness.settings.build import class_path
@@ -59,6 +60,7 @@ def run_key(setup: Setup) -> str:
         "data": [setup.problem.data_version(), *setup.settings.weights.version()],
         "settings": [setup.settings.seed, _describe_budget(setup), setup.settings.replay],
         **describe_mixed_loss(setup.problem),
+        **describe_stream_loss(setup.problem),
         "stop_epochs": setup.stop_epochs,
         # The target decides where the run takes probes, the extra evaluations that locate the crossing.
         "target": [target.metric, target.level, target.rises, target.resolution],

@@ -28,6 +28,7 @@ from harness.records.mixed_loss import has_same_definition
 from harness.records.outcome import Outcome
 from harness.records.record import Record
 from harness.records.speedup import ROLES, Speedup
+from harness.records.stream_loss import has_same_samples
 from harness.runner.baselines import size
 from harness.runner.baselines.kept import KeptBaselines
 from harness.runner.baselines.origin import Origin, run_key, was_just_measured
@@ -315,6 +316,7 @@ def _find_by_name(baseline: Setup, index: RunIndex) -> Reference | None:
                 stored = record.manifest()
                 is_same = (stored["pair_id"], stored["problem_id"]) == (info.pair_id, info.problem_id)
                 is_same = is_same and has_same_definition(baseline.problem, stored)
+                is_same = is_same and has_same_samples(baseline.problem, stored)
                 if is_same and stored["config"]["settings"]["budget"]["epochs"] == baseline.epochs:
                     return _read_if_intact(record, baseline.settings.target)
     return None
@@ -371,6 +373,8 @@ def _load_named_baseline(run_id: str, setup: Setup, index: RunIndex) -> Referenc
     require(is_same_problem(setup, manifest.get("problem_id")), field, rule, manifest["name"])
     rule = "must name a run that evaluates a loss of means and sums as this one does: use baseline=auto"
     require(has_same_definition(setup.problem, manifest), field, rule, manifest["name"])
+    rule = "must name a run that measures train/loss on the same samples of the stream: use baseline=auto"
+    require(has_same_samples(setup.problem, manifest), field, rule, manifest["name"])
     if changed := Origin(setup).dependencies.changed(record, in_doubt=False):
         raise UserError(f"{field} ran before {changed[0]} changed: run it again, or use baseline=auto")
     return shrink_curve(reference.retarget(setup.settings.target))

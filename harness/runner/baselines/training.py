@@ -16,6 +16,7 @@ from harness.records.mixed_loss import describe_mixed_loss
 from harness.records.outcome import Outcome
 from harness.records.places import places_entry
 from harness.records.record import Record
+from harness.records.stream_loss import describe_stream_loss
 from harness.runner.baselines import size
 from harness.runner.baselines.origin import Origin
 from harness.runner.checks.budget import why_length_matters
@@ -51,7 +52,8 @@ def measure_baseline(
     if not setup.tracking.writes_files:
         return outcome, None
     record = Record(index.root / BASELINES / info.id)
-    record.start(manifest(info, []) | describe_mixed_loss(setup.problem) | places_entry(record.directory, []))
+    definitions = describe_mixed_loss(setup.problem) | describe_stream_loss(setup.problem)
+    record.start(manifest(info, []) | definitions | places_entry(record.directory, []))
     outcome.keep(record)
     origin.add(index, record)
     if shared_key and is_far_from_limit(outcome.summary, setup):

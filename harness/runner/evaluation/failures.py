@@ -64,7 +64,7 @@ def find_misread_stream(setup: Setup, summary: Summary) -> UserError | None:
         return None
     # The estimate is only a suspicion. Its proof may read more of the stream than the check before the run could.
     most_samples = max(MOST_SAMPLES, 2 * summary["progress/sample"])
-    overlap = prove_overlap(stream.source, division, most_samples, 6 * MOST_S)
+    overlap = prove_overlap(stream, division, most_samples, 6 * MOST_S, needs_whole_pass=True)
     return UserError(overlap) if overlap else None
 
 
