@@ -1,14 +1,14 @@
 """The state that a user's loss keeps in its attributes, such as the counter of an annealed term.
 
 Each rank makes a loss of its own, which only its training advances, and checkpoints save it as they save the parts of
-an algorithm (`part_states.py`). Dry runs and evaluations use another one, and put its state back after each call. State
-in global variables and closures is not seen. Evaluations still advance a Python generator, and an array of over 1 MiB,
-that a loss keeps. A loss that fails or is not finite in eval mode is evaluated in train mode.
+an algorithm (`part_states.py`). Dry runs and evaluations use another one, and put its state back after each call. For
+state in global variables, see `users_globals.py`. Evaluations still advance a Python generator, and an array of over
+1 MiB, that a loss keeps. A loss that fails or is not finite in eval mode is evaluated in train mode.
 """
 
 import inspect
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, NamedTuple
@@ -17,6 +17,7 @@ import torch
 from torch import nn
 
 from harness.state.kept_attributes import KeptAttributes, list_owners
+from harness.state.users_globals import keep_globals
 
 LOSS_PATH = "problem.loss"  # the name of the loss in messages and in checkpoints
 
@@ -56,10 +57,12 @@ def may_have_state(loss: Callable) -> bool:
     return type(loss).__module__ != nn.MSELoss.__module__
 
 
-def keep_rank_loss() -> AbstractContextManager[Any]:
-    """Return a context for passes that are no steps, after which the calling rank's loss is as before."""
+@contextmanager
+def keep_rank_loss() -> Iterator[None]:
+    """Run passes that are no steps, after which the calling rank's loss and global variables are as before."""
     loss = get_rank_loss()
-    return nullcontext() if loss is None else keep_state(loss.function)
+    with keep_globals(), nullcontext() if loss is None else keep_state(loss.function):
+        yield
 
 
 def keep_state(loss: Callable) -> KeptAttributes:
