@@ -6,7 +6,7 @@ BatchNorm gets no check. In a perceptron with a global batch of 128 or 512, the 
 
     first rung   short trials find a rough rate, whose curve gives the target (`level.py`). That rate then races
     next rung    the batch doubles, and the rate of the rung below races against its double (`learning_rate.py`)
-    baseline     the rung that is fastest on the run's hardware. The climb ends where the time no longer falls
+    baseline     the rung that is fastest on the run's hardware. The climb ends once the next rung cannot win
     row          a synchronous one takes the rate of its rung. Any other races from the nearest rung
 
 All functions here depend only on the results of their trials. They ask again for trials that have run, which a journal
@@ -20,7 +20,7 @@ from typing import Literal
 
 from harness.tuning.curves import find_epochs_to
 from harness.tuning.learning_rate import BestRate, Race
-from harness.tuning.level import FirstRung, find_rough_rate
+from harness.tuning.level import FirstRung, find_rough_rate, read_learning
 from harness.tuning.trials import BATCH, EPOCHS, RATE, SEEDS, TIMED_RATE, Result, Search, Settings, Trial, run_one
 
 ROOM = 2.0  # a trial may take this multiple of the epochs that a similar one suggests
@@ -144,6 +144,17 @@ class Ladder:
                 best = rung
                 best_s = rung.best.epochs * epoch_s
         return best
+
+    def lower_target(self, first: Rung, row: Rung) -> Ladder:
+        """Return the ladder to a target that the first rung and a row both reach, since the first has missed ours."""
+        target = self.start.target
+        curves = first.best.first.curve, row.best.first.curve
+        if min(map(len, curves)) < 2:  # a trial has failed
+            return self
+        levels = [read_learning(first.best.rate, curve, target).level for curve in curves]
+        easier = min(levels) if target.rises else max(levels)
+        start = replace(self.start, target=replace(target, value=easier))
+        return replace(self, start=start, rate=first.best.rate, curve=first.best.first)
 
     def has_margin(self, rung: Rung) -> bool:
         """Return whether a rung reaches the target so early in the budget that another seed will reach it too."""

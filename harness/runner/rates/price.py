@@ -19,7 +19,8 @@ GPU_FLOPS = 1e12  # the trials of a run with a GPU use it if the budget has more
 PASS_FLOPS = 2e10  # a rung divides a step of more flops into micro-batches, since its activations may not fit
 # The samples of a search, in budgets of one worker. A model that learns quickly needs far fewer, and a noisy one more.
 LADDER_BUDGETS = 2.0
-ROW_BUDGETS = 1.0
+ROW_BUDGETS = 0.5
+ROW_STEPS = 64  # a row's trials also take this many of its steps, which matter if it has many workers
 OVERHEAD = 2.0  # with their evaluations and their set-up, trials take this multiple of the time of their steps
 
 
@@ -76,13 +77,13 @@ def round_samples(samples: float) -> int:
     return round(round(samples, 1 - math.floor(math.log10(max(1.0, samples)))))
 
 
-def describe_price(trial_samples: int, other_samples: float, sample_s: float) -> str:
-    """Return the line that says what the answer will take, from the host's seconds for a sample.
+def describe_price(goal: str, trial_samples: int, other_samples: float, sample_s: float) -> str:
+    """Return the line that says what the goal of a search will take, from the host's seconds for a sample.
 
-    >>> describe_price(54_000, 20_000, 1e-3)
+    >>> describe_price("the answer", 54_000, 20_000, 1e-3)
     'the answer will take about 74,000 samples and 2 minutes, of which trials take 54,000 samples'
     """
     samples = round_samples(trial_samples + other_samples)
     minutes = max(1, round_samples(OVERHEAD * samples * sample_s / 60))
     time = f"{minutes:,} minute{'s' if minutes > 1 else ''}"
-    return f"the answer will take about {samples:,} samples and {time}, of which trials take {trial_samples:,} samples"
+    return f"{goal} will take about {samples:,} samples and {time}, of which trials take {trial_samples:,} samples"

@@ -75,7 +75,8 @@ def open_trials(setup: Setup, progress: Progress, num_rows: int) -> Trials:
     """Return the trials of a checked run, with the price of a search for some rows like it."""
     epochs = count_budget_epochs(setup)
     num_samples = setup.problem.num_samples
-    trial_epochs = epochs * (price.LADDER_BUDGETS + price.ROW_BUDGETS * num_rows)
+    row_epochs = price.ROW_BUDGETS * epochs + price.ROW_STEPS * compute_step_epochs(setup)
+    trial_epochs = price.LADDER_BUDGETS * epochs + num_rows * row_epochs
     if setup.needs_rate_trials and setup.rate_source == "search" and price.is_slow(setup, epochs):
         trial_epochs = BRIEF_TRIALS * num_rows * 2 * _count_brief_epochs(_set_epochs(setup, epochs))
     elif setup.rate_source != "search" and setup.settings.baseline != "tuned":
@@ -102,7 +103,7 @@ def climb_ladder(trials: Trials, setup: Setup) -> FoundRates:
     target = setup.settings.target
     baseline = make_first_rung(setup)
     run = _set_epochs(setup, count_budget_epochs(setup))
-    ladder = _make_ladder(trials, setup, baseline)
+    ladder = whole_ladder = _make_ladder(trials, setup, baseline)
     fastest = trials.run(ladder.find_first_rung(), target)
     if not fastest.has_arrived:  # then no row needs longer trials than its budget
         ladder = replace(ladder, most_epochs=run.epochs)
@@ -116,6 +117,11 @@ def climb_ladder(trials: Trials, setup: Setup) -> FoundRates:
         of_row = trials.run(ladder.find_row(row, ()), target)
     if of_row.best.first.left >= 1:
         raise _explain_miss(of_row, setup)
+    if has_open_batch and not fastest.has_arrived:  # the speedup will be taken at the best value that both reach
+        lower = whole_ladder.lower_target(fastest, of_row)
+        fastest = trials.run(lower.find_fastest(trials.add_timed_case(baseline), row.most_batch), lower.start.target)
+        if not of_row.has_arrived:
+            of_row = _find_open_row(trials, lower, run, row, fastest.batch)
 
     may_end = UNTIL_TARGET in setup.open_settings and target.resolution is not None and not why_no_early_end(setup)
     return FoundRates(

@@ -79,16 +79,25 @@ class Trials:
     Args:
         setup: a result of `load_own_data`. All other setups that the methods get have its problem too.
         trial_samples, other_samples: the estimated samples of the trials, and those of the runs that follow them.
+        goal: what the line with that price calls the purpose of the trials.
 
     Attributes:
         inputs: what the trials read.
     """
 
-    def __init__(self, setup: Setup, progress: Progress, trial_samples: float, other_samples: float = 0.0) -> None:
+    def __init__(
+        self,
+        setup: Setup,
+        progress: Progress,
+        trial_samples: float,
+        other_samples: float = 0.0,
+        goal: str = "the answer",
+    ) -> None:
         self.inputs = SearchInputs(setup)
         self._progress = progress
         self._expected_samples = price.round_samples(trial_samples)
         self._other_samples = other_samples
+        self._goal = goal
         self._cases: dict[Hashable, Setup] = {}
         self._machines: dict[Hashable, list[Setup]] = {}  # by case, in the order in which they are tried
         self._results: dict[str, Result] = {}  # by the keys of their trials
@@ -189,7 +198,7 @@ class Trials:
         kept_samples = sum(self._results[key].samples for key in self._asked if key in self._results)
         left_samples = max(LEAST_LEFT * self._expected_samples, self._expected_samples - kept_samples)
         self._expected_samples = price.round_samples(left_samples)
-        line = price.describe_price(self._expected_samples, self._other_samples, time_host(machine))
+        line = price.describe_price(self._goal, self._expected_samples, self._other_samples, time_host(machine))
         self._progress.announce(f"note: {line}")
         phase = self._progress.phase("trials", self._expected_samples, of="expected samples", rate="")
         self._update = self._phase.enter_context(phase)

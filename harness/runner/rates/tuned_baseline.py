@@ -27,8 +27,7 @@ from harness.runner.rates.running import (
     why_missed,
     why_not_tunable,
 )
-from harness.runner.rates.search import open_trials
-from harness.runner.rates.trials import load_own_data
+from harness.runner.rates.trials import Trials, load_own_data
 from harness.runner.scaling import Scaling
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
@@ -37,7 +36,7 @@ from harness.tuning.settings import Tuned, tune_settings
 from harness.tuning.trials import BATCH, RATE, Settings
 
 RESERVE = 5.0  # a tuned run with a fresh seed gets this multiple of its trials' epochs
-TUNING_ROWS = 4  # refining the rate costs about as many samples as the races of this many rows
+TUNING_BUDGETS = 3.0  # the trials that refine the rate are expected to take this multiple of the run's budget
 ROOM = 20.0  # the trials that tune a run's baseline get at most this multiple of the run's epochs
 
 
@@ -109,7 +108,8 @@ def _enlarge_budget(setup: Setup) -> Setup:
 def _tune_baseline(setup: Setup, progress: Progress) -> Tuned:
     """Climb the ladder of a run's baseline as a tuning does. It shares the trials of the run's own search."""
     setup = load_own_data(setup)
-    trials = open_trials(setup, progress, num_rows=TUNING_ROWS)
+    budget_samples = count_budget_epochs(setup) * setup.problem.num_samples
+    trials = Trials(setup, progress, TUNING_BUDGETS * budget_samples, budget_samples, goal="the tuned baseline")
     baseline = make_matching_baseline(setup)
     question = pose_baseline_question(baseline, trials.add_timed_case(baseline), trials.add_case(baseline))
     question = replace(question, epochs=count_budget_epochs(setup))

@@ -96,6 +96,15 @@ def test_the_baseline_takes_a_larger_batch_and_synchronous_rows_run_no_trial(stu
     assert list_trials(study) == trials and read(study / "zero1", "manifest")["searched"] == searched
 
 
+def test_the_baseline_takes_a_larger_batch_even_if_the_target_is_out_of_reach(study):
+    unreachable = "+problem.dataset.noise=2 +problem.model.width=8 target.loss=0.01"
+    train(study, f"algorithm=local_sgd hardware.num_workers=4 {unreachable} hydra.run.dir=out")
+    summary = read(study / "out")
+    assert not summary["target/reached"] and "speedup/time_to_common_value" in summary
+    searched = read(study / "out", "manifest")["searched"]
+    assert searched["baseline_batch_size"] >= searched["batch_size"] > 32
+
+
 def test_a_given_batch_holds_for_the_baseline_and_the_conclusion_says_so(study):
     printed = train(study, "algorithm=ddp algorithm.batch_size=16 hardware.num_workers=2,4 hydra.sweep.dir=out", "-m")
     assert "one worker at your batch size" in printed
