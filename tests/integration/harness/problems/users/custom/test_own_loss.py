@@ -1,4 +1,4 @@
-"""Of the scalars that a model returns with `loss: model`, the one that includes all the others is its loss."""
+"""Of the scalars that a model returns with `loss: model`, the loss is a confirmed total, or the user names it."""
 
 from collections import namedtuple
 from dataclasses import dataclass
@@ -14,12 +14,13 @@ from harness.errors import UserError
 from harness.problems.old_ways import OldWays
 from harness.problems.users.custom.own_loss import own_loss
 
-Named = namedtuple("Named", "penalty total")
+Named = namedtuple("Named", "penalty task total")
 
 
 @dataclass(slots=True)
 class Output:
     penalty: torch.Tensor
+    task: torch.Tensor
     total: torch.Tensor
 
 
@@ -43,8 +44,8 @@ class Penalized(nn.Module):
 
 def pack_by_mode(parts):
     if parts.training:
-        return parts.penalty, parts.total, parts.scores
-    return parts.accuracy, parts.scores, parts.penalty, parts.total
+        return parts.penalty, parts.task, parts.total, parts.scores
+    return parts.accuracy, parts.scores, parts.total, parts.penalty, parts.task
 
 
 def build_by_mode():
@@ -56,17 +57,20 @@ JUDGE = Penalized(lambda parts: (parts.total,))
 PACKS = {
     "tuple": lambda parts: (parts.penalty, parts.task, parts.total),
     "list": lambda parts: [parts.accuracy, parts.scores, parts.total],
-    "dict": lambda parts: {"penalty": parts.penalty, "total": parts.total, "logits": parts.scores},
-    "named tuple": lambda parts: Named(parts.penalty, parts.total),
-    "dataclass": lambda parts: Output(parts.penalty, parts.total),
-    "object": lambda parts: SimpleNamespace(task=parts.task, total=parts.total),
-    "detached": lambda parts: (parts.task.detach(), parts.total),
-    "perplexity": lambda parts: (parts.total, parts.total.exp()),
-    "psnr": lambda parts: (parts.total, -10 * (parts.total + 1e-8).log10()),
-    "psnr of a range": lambda parts: (parts.total, torch.tensor(255.0).log10() * 20 - 10 * parts.total.log10()),
-    "bits": lambda parts: (parts.total, parts.total / 0.693),
-    "score": lambda parts: (-(score := -parts.total), score),
-    "rescaled part": lambda parts: (parts.penalty / 2, parts.total),
+    "dict": lambda parts: {"penalty": parts.penalty, "total": parts.total, "task": parts.task, "logits": parts.scores},
+    "named tuple": lambda parts: Named(parts.penalty, parts.task, parts.total),
+    "dataclass": lambda parts: Output(parts.penalty, parts.task, parts.total),
+    "object": lambda parts: SimpleNamespace(task=parts.task.detach(), total=parts.total),
+    "twice": lambda parts: (parts.total, parts.total),
+    "one element": lambda parts: parts.total.view(1),
+    "total of one element": lambda parts: (parts.task, parts.penalty, parts.total + torch.zeros(1).double()),
+    "weighted": lambda parts: (parts.task, (double := 2 * parts.penalty), parts.task + 0.5 * double),
+    "annealed from zero": lambda parts: (parts.total, (size := parts.scores.norm()), parts.total + 0 * size),
+    "separate parts": lambda parts: (
+        tokens(parts.scores, parts.labels),
+        parts.total,
+        0.3 * parts.scores.square().mean(),
+    ),
     "named loss": lambda parts: {"mean": parts.scores.mean(), "loss": parts.total},
     "by mode": pack_by_mode,
 }
@@ -85,13 +89,20 @@ def test_training_and_evaluation_take_the_total(pack):
     assert model.calls == 1
 
 
-@pytest.mark.parametrize("is_shared", [False, True])
-def test_a_term_that_begins_after_a_warm_up_is_not_dropped(is_shared):
-    model = Penalized(lambda parts: (parts.task, parts.task if is_shared else parts.task + torch.zeros(())))
+def test_a_term_that_begins_after_a_warm_up_is_not_dropped():
+    model = Penalized(lambda parts: (parts.task, torch.zeros(()), parts.task))
     choices = {}
     own_loss(model, DATA.tensors, {}, choices)
-    model.pack = lambda parts: (parts.task, parts.total)
+    model.pack = lambda parts: (parts.task, parts.penalty, parts.total)
     assert own_loss(model, DATA.tensors, {}, choices)[0] == JUDGE(*DATA.tensors)[0]
+
+
+def test_the_prediction_for_a_single_sample_is_not_taken_for_a_loss():
+    model = Penalized(lambda parts: (parts.scores[:, 0, 0].squeeze(), parts.total))
+    choices = {}
+    own_loss(model, DATA.tensors, {}, choices)
+    single = padded([3], samples=1).tensors
+    assert own_loss(model, single, {}, choices)[0] == JUDGE(*single)[0]
 
 
 class Opaque(torch.autograd.Function):
@@ -110,21 +121,49 @@ def test_the_choice_of_the_dry_run_holds_where_the_graph_is_hidden():
     assert own_loss(model, DATA.tensors, {}, choices)[0] == JUDGE(*DATA.tensors)[0]
 
 
+UNCLEAR = {  # the outputs, and the value of `loss_output` that names the total among them
+    "perplexity": (lambda parts: (parts.total.exp(), parts.total), 1),
+    "psnr": (lambda parts: (-10 * parts.total.log10(), parts.scores, parts.total), -1),
+    "bits": (lambda parts: {"bits": parts.total / 0.693, "nats": parts.total}, "nats"),
+    "negative": (lambda parts: (parts.total, -parts.total), 0),
+    "one part": (lambda parts: Output(parts.penalty, None, parts.total), "total"),
+    "difference": (lambda parts: (parts.task, (gain := -parts.penalty), parts.task - gain), 2),
+    "separate difference": (lambda parts: (tokens(parts.scores, parts.labels), -parts.penalty, parts.total), 2),
+}
+
+
+@pytest.mark.parametrize("name", UNCLEAR)
+def test_scalars_without_a_total_are_refused_until_one_is_named(name):
+    pack, named = UNCLEAR[name]
+    with pytest.raises(UserError, match=r"set problem\.loss_output"):
+        own_loss(Penalized(pack), DATA.tensors, {}, {})
+    assert own_loss(Penalized(pack), DATA.tensors, {}, {}, named)[0] == JUDGE(*DATA.tensors)[0]
+
+
+def test_a_run_is_refused_until_its_loss_is_named_and_then_minimises_it():
+    model = Penalized(UNCLEAR["perplexity"][0])
+    with pytest.raises(UserError, match=r"scalars 0, 1.*set problem\.loss_output"):
+        SPLITS["ddp"](checked, problem_of(model, DATA, "model"))
+    problem = problem_of(model, DATA, "model", loss_output=1)
+    assert_equal(SPLITS["all_reduce"](by_twinclock, problem), by_pytorch(JUDGE, DATA, "model"))
+
+
 @pytest.mark.parametrize(
-    ("pack", "fix"),
+    ("pack", "named", "message"),
     [
-        (lambda parts: (parts.task, parts.accuracy, parts.penalty), r"loss = outputs\[0\] \+ outputs\[2\]"),
-        (lambda parts: {"task": parts.task, "penalty": parts.penalty}, r"loss = task \+ penalty"),
-        (lambda parts: torch.stack([parts.task, parts.penalty]).unbind(), r"loss = outputs\[0\] \+ outputs\[1\]"),
-        (lambda parts: (parts.total, 1 - parts.total), r"both outputs\[0\] and its negative outputs\[1\]"),
-        (lambda parts: {"elbo": parts.total, "cost": -parts.total / 4}, "both elbo and its negative cost"),
-        (lambda parts: (parts.total, -1 * parts.total), "and its negative"),
-        (lambda parts: SimpleNamespace(loss=None, penalty=parts.penalty), "give the samples `labels`"),
+        (PACKS["list"], 1, r"problem\.loss_output must name a scalar .*\(0, 2\), got 1"),
+        (PACKS["list"], "total", r"problem\.loss_output must name a scalar .*got 'total'"),
+        (lambda parts: SimpleNamespace(loss=None, penalty=parts.penalty), None, "give the samples `labels`"),
     ],
 )
-def test_scalars_without_a_total_are_refused(pack, fix):
-    with pytest.raises(UserError, match=fix):
-        SPLITS["ddp"](checked, problem_of(Penalized(pack), DATA, "model"))
+def test_outputs_without_the_loss_are_refused(pack, named, message):
+    with pytest.raises(UserError, match=message):
+        own_loss(Penalized(pack), DATA.tensors, {}, {}, named)
+
+
+def test_only_a_model_that_computes_its_loss_has_a_loss_output():
+    with pytest.raises(UserError, match=r"problem\.loss_output must be null unless problem\.loss=model"):
+        problem_of(tagger(), DATA, tokens, loss_output=0)
 
 
 @pytest.mark.slow(except_for=["sim_ethernet"])
@@ -133,6 +172,7 @@ def test_workers_minimise_the_total_and_it_is_reported(hardware):
     problem = problem_of(f"{__name__}.build_by_mode", "own_losses.padded", "model")
     split = Split(f"algorithm=ddp hardware={hardware}", 2, 2)
     assert_equal(split(by_twinclock, problem), by_pytorch(JUDGE, DATA, "model"))
+    assert not problem.traits.differentiates
     assert problem.evaluate(build_by_mode().eval())["train/loss"] == pytest.approx(JUDGE(*DATA.tensors)[0].item())
 
 
