@@ -4,30 +4,86 @@ Each rank makes a loss of its own, which only its training advances, and checkpo
 an algorithm (`part_states.py`). Dry runs and evaluations use another one, and put its state back after each call. For
 state in global variables, see `users_globals.py`. Evaluations still advance a Python generator, and an array of over
 1 MiB, that a loss keeps. A loss that fails or is not finite in eval mode is evaluated in train mode.
+
+A snapshot has what training has changed in the loss, as one more attribute of the model (`attribute_values.py`). So an
+evaluation gets the state of the lowest rank that has computed a loss. Saved weights do not have it.
 """
 
 import inspect
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 import torch
 from torch import nn
 
-from harness.state.kept_attributes import KeptAttributes, list_owners
+from harness.environment.torch_private import _disable_current_modes
+from harness.state.attribute_values import SUFFIX, Encoder, load_entry_
+from harness.state.buffers import checksum
+from harness.state.fingerprints import take_fingerprint
+from harness.state.kept_attributes import KeptAttributes, list_owners, locate_attributes
+from harness.state.lazy_copies import is_ordinary
 from harness.state.users_globals import keep_globals
 
 LOSS_PATH = "problem.loss"  # the name of the loss in messages and in checkpoints
+_ATTRIBUTE = "_state_of_the_loss"  # the attribute of an evaluated model that has the state of its loss
+LOSS_STATE = _ATTRIBUTE + SUFFIX  # its name among the buffers of a snapshot
+
+type TrainedState = Mapping[tuple[str, str], torch.Tensor]  # encoded attributes, by their owner's path and their name
 
 
-class RankLoss(NamedTuple):
-    """The loss that one rank trains with."""
+class RankLoss:
+    """The loss that one rank trains with.
 
-    function: Callable
-    setting: Any  # the value of `problem.loss` from which the function was made
-    device: torch.device
+    Args:
+        setting: the value of `problem.loss` from which the function was made.
+    """
+
+    def __init__(self, function: Callable, setting: Any, device: torch.device) -> None:
+        self.function = function
+        self.setting = setting
+        self.device = device
+        self._owners = list_owners(function, LOSS_PATH)
+        self._owner_ids = set(map(id, self._owners.values()))
+        self._initial = {(path, name): self._read_version(value) for path, name, value in self._list_attributes()}
+
+    def encode_for_snapshot(self) -> dict[str, torch.Tensor]:
+        """Return the changed attributes as one entry among a snapshot's buffers; no entry if none has changed."""
+        changed = {}
+        for path, name, value in self._list_attributes():
+            if self._read_version(value) != self._initial.get((path, name)):
+                plain = value.detach() if isinstance(value, nn.Parameter) else value  # an `Encoder` skips parameters
+                changed[path, name] = Encoder(self._owner_ids).encode(plain)
+        return {LOSS_STATE: Encoder().encode(changed)} if changed else {}
+
+    def _list_attributes(self) -> Iterator[tuple[str, str, Any]]:
+        for path, owner in self._owners.items():
+            for name, table in locate_attributes(owner).items():
+                if name != "training":  # evaluation sets the mode itself
+                    yield path, name, table[name]
+
+    def _read_version(self, value: Any) -> int:
+        """Return a number that changes with an attribute. A frozen network is too large to be fingerprinted."""
+        with _disable_current_modes():
+            if isinstance(value, nn.Parameter) and is_ordinary(value):
+                return checksum(value.contiguous())
+            return take_fingerprint(value, self._owner_ids)
+
+
+def find_trained_state(model: nn.Module) -> TrainedState:
+    """Return the state of the loss that a snapshot has given to a model, or to the first member of an ensemble."""
+    return next((vars(module)[_ATTRIBUTE] for module in model.modules() if _ATTRIBUTE in vars(module)), {})
+
+
+def load_trained_state_(loss: Callable, state: TrainedState, device: torch.device) -> None:
+    """Write the result of `find_trained_state` into a loss."""
+    owners = list_owners(loss, LOSS_PATH)
+    for (path, name), encoded in state.items():
+        if path in owners:  # training may have added a submodule
+            table = locate_attributes(owners[path]).get(name, vars(owners[path]))
+            load_entry_(table, name, encoded, device)
 
 
 _rank_loss: ContextVar[RankLoss | None] = ContextVar("the loss of this rank", default=None)

@@ -31,7 +31,10 @@ _STEADY_DRAWS = 256  # this many random tensors of a pass get the same value
 class Inspected(Protocol):
     """The members of a `Problem` that the dry run uses."""
 
-    counting: str
+    counting: Any
+    _declares_count: bool
+    _count: Callable[[Any], float]
+    is_large: bool
     num_samples: int
     has_rows: bool
     training_stream: object
@@ -88,12 +91,13 @@ class Read(NamedTuple):
 
 @dataclass
 class ForwardPass:
-    """The result of one forward pass: its samples, its loss and the reductions seen."""
+    """The result of one forward pass: its samples, its loss, the reductions seen, and any declared count."""
 
     samples: int
     rows: tuple[Tensor, ...] | None
     loss: Tensor
     watcher: Reductions
+    count: float
 
     @property
     def found(self) -> dict[Site, Reduction]:
@@ -121,6 +125,11 @@ class DryRuns:
         self.takes_rows = problem.has_rows
         self._noise: float | None = 0.1  # the constant that replaces random floats; None for true noise
         self._rounding = Rounding()
+
+    @property
+    def epsilon(self) -> float:
+        """The machine epsilon of the coarsest format in which the passes so far have computed, at least float32's."""
+        return max(self._rounding.epsilon, torch.finfo(torch.float32).eps)
 
     @property
     def is_coarse(self) -> bool:
@@ -183,13 +192,14 @@ class DryRuns:
         self._noise = self._noise and 1 - self._noise  # None stays None
 
     def _forward(self, samples: Sized, batch: Read, in_model: bool) -> ForwardPass:
+        count = self._problem._count(samples) if self._problem._declares_count else len(samples)
         with (
             kept_buffers(self._model, self._problem.traits.rewritten),
             _WithoutNoise(self._noise),
             self._rounding,
             Reductions(in_model).watching() as watcher,
         ):
-            return ForwardPass(len(samples), batch.rows, self._problem.loss(self._model, samples), watcher)
+            return ForwardPass(len(samples), batch.rows, self._problem.loss(self._model, samples), watcher, count)
 
     def gradient(self, *losses: Tensor) -> list[Tensor]:
         """Return a sample of the elements of each parameter's gradient, for the sum of these losses."""
@@ -200,6 +210,10 @@ class DryRuns:
     def in_halves(self, halves: Sequence[Read], terms: LossTerms) -> tuple[list[ForwardPass], list[Tensor]]:
         """Return the passes of the halves of a batch, and the gradient that they give with the factors of `terms`."""
         passes = [self.forward(half, terms.in_model) for half in halves]
+        if terms.is_declared:
+            counted = [half_pass for half_pass in passes if half_pass.count]
+            total = sum(half_pass.count for half_pass in counted)
+            return passes, self.gradient(*(half_pass.loss * (half_pass.count / total) for half_pass in counted))
         if terms.is_weighted:
             totals = {}
             for site in terms.counted:

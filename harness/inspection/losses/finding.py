@@ -1,7 +1,8 @@
 """Finds the terms of a loss before the run, and checks that two weighted half batches give the full gradient.
 
 Four samples, with few and with many labels, go through the model at once and in two halves. If the loss has noise or
-state that cannot be turned off, its terms are weighted without that check.
+state that cannot be turned off, its terms are weighted without that check. If the check fails, the loss either needs
+a declared count (`shares`), or it cannot be split, and its parts are averaged as under torch's DDP.
 
 With micro-batches, labels must be counted before the forward pass. So the dry run looks for a rule that gives the
 denominator from a batch's tensors, and each step checks that rule. Without a rule, an extra forward pass counts. While
@@ -12,13 +13,14 @@ one behind an `if`. An unseen `.sum()`, or a mask that no inspected sample shows
 """
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import islice
 
 import torch
 from torch import nn
 
+from harness.errors import guard_optional_check
 from harness.inspection.losses.counts import Rule, agree, candidates, fitting
 from harness.inspection.losses.dry_runs import DryRuns, ForwardPass, Inspected, measure_worst_error
 from harness.inspection.losses.graph import (
@@ -31,11 +33,13 @@ from harness.inspection.losses.graph import (
 )
 from harness.inspection.losses.reductions import Reduction
 from harness.inspection.losses.samples import InspectedSamples
+from harness.inspection.losses.shares import find_share, is_mean_of_halves
 from harness.inspection.losses.sites import Site
-from harness.inspection.losses.terms import LossTerms, Term
+from harness.inspection.losses.terms import DECLARED, LossTerms, Term
 from harness.state.batch_objects import has_own_nesting
 
 _BATCHES = 8  # the most batches that are tried to get a gradient
+_FURTHER_BATCHES = 4  # a loss that seems to be a mean over samples is tried on this many other batches
 _ROUNDS = 5  # the most rounds to tell rules apart
 _WHOLE = 2  # a list of batches, or of their passes, has the two halves first and the whole batch at this index
 
@@ -43,26 +47,50 @@ _WHOLE = 2  # a list of batches, or of their passes, has the two halves first an
 def find_terms(problem: Inspected, model: nn.Module, has_values: bool = True) -> LossTerms:
     """Return the terms of a problem's loss, given a new model. Without `has_values`, gradients are not compared."""
     passes = DryRuns(problem, model)
-    dry_run = _HypothesisTester(problem, passes, has_values)
+    inspected = InspectedSamples(problem, passes.device)
+    dry_run = _HypothesisTester(problem, passes, inspected, inspected.choose_batches(), has_values)
     terms = dry_run.result()
+    seems_plain = not (terms.is_weighted or terms.difference or terms.is_untested)
+    if seems_plain and not (problem.is_large or dry_run.is_loss_of_torch):  # the halves may weigh the same by chance
+        uneven = _find_uneven_batch(passes, inspected)
+        if uneven is not None:
+            dry_run = _HypothesisTester(problem, passes, inspected, [uneven], has_values)
+            terms = dry_run.result()
     terms = replace(terms, is_mixed=dry_run.mixes_means_and_sums(terms))
     return replace(terms, takes_rows=passes.takes_rows, unweighted=dry_run.find_unweighted(terms))
+
+
+def _find_uneven_batch(passes: DryRuns, inspected: InspectedSamples) -> list[int] | None:
+    """Return the samples of a further batch whose loss is not the mean of its halves' losses; None if none is found."""
+    with guard_optional_check():
+        for samples in islice(inspected.choose_batches(), 1, 1 + _FURTHER_BATCHES):
+            if not is_mean_of_halves(passes, samples):
+                return samples
+    return None
 
 
 class _HypothesisTester:
     """Tests hypotheses about the terms of a loss, on one batch and on its halves.
 
     A term is a sum, a mean or a divisor over samples (see `terms.py`), and a hypothesis is a `LossTerms`. It fits if
-    the halves, weighted as it says, give the gradient of the whole batch. The constructor chooses that batch.
+    the halves, weighted as it says, give the gradient of the whole batch. That batch is the first of `batches`
+    that has a usable gradient.
     """
 
-    def __init__(self, problem: Inspected, passes: DryRuns, has_values: bool) -> None:
+    def __init__(
+        self,
+        problem: Inspected,
+        passes: DryRuns,
+        inspected: InspectedSamples,
+        batches: Iterable[list[int]],
+        has_values: bool,
+    ) -> None:
         self._has_values = has_values
         self._problem = problem
         self._passes = passes
-        self._inspected = InspectedSamples(problem, passes.device)
+        self._inspected = inspected
         self._labelled: tuple[int, ...] = ()  # some samples with labels; `_build_term` sets it if others have none
-        for samples in islice(self._inspected.choose_batches(), _BATCHES):  # until a batch has a usable gradient
+        for samples in islice(batches, _BATCHES):
             self._samples = samples
             self._batches = passes.batches(samples)
             whole = passes.forward(self._batches[_WHOLE])
@@ -73,18 +101,24 @@ class _HypothesisTester:
         halves, self._by_samples = passes.in_halves(self._batches[:_WHOLE], LossTerms())  # a gradient without factors
         self._seen = [*halves, whole]  # the forward passes of `_batches`
 
+    @property
+    def is_loss_of_torch(self) -> bool:
+        """Whether the loss is one call of one of torch's losses, which states what it divides by."""
+        whole = self._seen[_WHOLE]
+        reductions = list(whole.watcher.found.values())
+        return len(reductions) == 1 and reductions[0].is_loss and reductions[0].node is whole.loss.grad_fn
+
     def result(self) -> LossTerms:
-        """Return the first hypothesis about the terms that reproduces the batch's gradient, or else the nearest."""
+        """Return the first hypothesis about the terms that reproduces the batch's gradient, or else why none does."""
         terms = self._collect_terms(self._seen)
+        if self._problem._declares_count:
+            terms = replace(terms, terms={DECLARED: Term("mean", is_counted=True)}, is_weighted=True, may_ignore=False)
         if not self._has_values:
             return replace(next(self._propose_terms(terms)), is_untested=True)
-        least_difference = 1.0
         for hypothesis in self._propose_terms(terms):
             gradient = self._compute_split_gradient(hypothesis)
-            difference = self._passes.difference(gradient, self._expected)
-            if not difference:
+            if not self._passes.difference(gradient, self._expected):
                 return self._add_hidden_terms(hypothesis, gradient)
-            least_difference = min(least_difference, difference)
 
         # None fits. If the batch's own gradient does not repeat, the loss has noise or state, and its values decide.
         repeated = self._passes.gradient(self._passes.forward(self._batches[_WHOLE]).loss)
@@ -94,20 +128,25 @@ class _HypothesisTester:
             is_sum = adds_up and not (terms.counted or _has_free_sums(terms))
             return replace(terms, is_weighted=bool(terms.counted) or adds_up, is_sum=is_sum, is_untested=True)
 
-        # The loss cannot be split exactly. Only the means of torch's own losses remain as terms.
-        loss_sites = set[Site]()
-        for forward_pass in self._seen:
-            loss_sites |= {site for site, reduction in forward_pass.found.items() if reduction.is_loss}
-        means = {site: term for site, term in terms.terms.items() if term.kind == "mean" and site in loss_sites}
-        nearest = replace(terms, terms=means, is_weighted=any(term.is_counted for term in means.values()))
-        difference = self._passes.difference(self._compute_split_gradient(nearest), self._expected) or least_difference
-        nearest = replace(nearest, difference=difference, needs_pairs=self._needs_pairs())
-        return replace(nearest, communicates=self._passes.communicates(self._batches[_WHOLE]))
+        # Only a declared count weights the parts. The means of torch's own losses are still pooled in evaluations.
+        if not terms.is_declared:
+            loss_sites = set[Site]()
+            for forward_pass in self._seen:
+                loss_sites |= {site for site, reduction in forward_pass.found.items() if reduction.is_loss}
+            means = {site: term for site, term in terms.terms.items() if term.kind == "mean" and site in loss_sites}
+            terms = replace(terms, terms=means, may_ignore=False)
+        return replace(
+            terms,
+            difference=self._passes.difference(self._compute_split_gradient(terms), self._expected),
+            needed_share=find_share(self._passes, self._batches),
+            needs_pairs=self._needs_pairs(),
+            communicates=self._passes.communicates(self._batches[_WHOLE]),
+        )
 
     def find_unweighted(self, terms: LossTerms) -> frozenset[Size] | None:
         """Return the sizes of the reductions that get no factor; None if factors on terms do not correct this loss."""
         has_unweighted_sums = _has_free_sums(terms) and not terms.is_weighted
-        if terms.difference or terms.is_sum or has_unweighted_sums:
+        if terms.difference or terms.is_sum or terms.is_declared or has_unweighted_sums:
             return None
         return collect_sizes(
             (find_reductions(forward_pass.loss, terms.list_weighted_nodes(forward_pass.found)), forward_pass.samples)
@@ -137,6 +176,9 @@ class _HypothesisTester:
 
     def _propose_terms(self, terms: LossTerms) -> Iterator[LossTerms]:
         """Yield candidates for the loss's terms, likeliest first. A term may be too small to detect at first."""
+        if terms.is_declared:
+            yield terms
+            return
         is_plain = not (terms.counted or any(map(_has_branch, self._seen)) or _has_free_sums(terms))
         if self._has_values and self._has_sum_in_model():
             yield self._find_terms_in_model()
@@ -169,7 +211,7 @@ class _HypothesisTester:
 
         The tolerance of a coarse format is far above its usual rounding, so it can hide a small auxiliary loss.
         """
-        if terms.in_model or not self._passes.is_coarse:
+        if terms.in_model or terms.is_declared or not self._passes.is_coarse:
             return terms
         of_half, of_whole = ([reduced.shape for reduced in _find_unwatched(seen)] for seen in self._seen[1:])
         if of_half == of_whole:  # the model reduces nothing over its samples

@@ -83,6 +83,18 @@ def list_factors(reduced: Reduced) -> list[float | None]:
     return [_read_operand(node) for node in nodes if node.name().startswith(("MulBackward", "DivBackward"))]
 
 
+def drop_gradients(loss: torch.Tensor) -> torch.Tensor:
+    """Return a loss of 0 whose backward pass is that of `loss`, but gives only zeros, even where that divides by 0."""
+
+    def clear(gradients: tuple[torch.Tensor | None, ...], _: Any) -> tuple[torch.Tensor | None, ...]:
+        return tuple(gradient if gradient is None else gradient.nan_to_num(0, 0, 0) for gradient in gradients)
+
+    for node in _collect_nodes(loss.grad_fn) if loss.grad_fn else ():
+        if node.next_functions:  # the nodes of parameters outlast this pass
+            node.register_hook(clear)
+    return loss.nan_to_num() * 0
+
+
 class ReductionWatch:
     """Judges the reductions of one worker's losses, until one seems to lack a weight.
 

@@ -5,6 +5,8 @@ right for a mean over samples, and for what does not depend on the batch, such a
 any other reduction gets a factor of its own, from its count d in the part and D in the whole batch:
 
     mean     d / (D w)          sum     1 / w          divisor     d / D
+
+If the user has declared the count, the whole loss is one mean, and nothing watches how it is computed.
 """
 
 from collections.abc import Mapping
@@ -18,6 +20,8 @@ from harness.inspection.losses.counts import Rule
 from harness.inspection.losses.graph import Size
 from harness.inspection.losses.reductions import Kind, Reduction
 from harness.inspection.losses.sites import Site
+
+DECLARED = Site("problem.counting", 0, "", 0, 0)  # stands for the whole loss, if its count is declared
 
 
 @dataclass(frozen=True)
@@ -54,6 +58,8 @@ class LossTerms:
         loops: the call sites, as `site[:3]`, that run more often for a larger batch.
         may_ignore: whether uninspected samples may have ignored labels, although no term counts labels.
         difference: the relative error of the gradient from two halves of a batch, against the whole batch; 0 if equal.
+        needed_share: the weight of the first half with which the halves do give the whole batch, although they have a
+            `difference`. Such a loss divides by a count that nobody has declared. None if there is no such weight.
         is_untested: whether that comparison was impossible, since the loss has noise or state, or its passes fit no
             device.
         needs_pairs: whether a batch of one sample has no gradient.
@@ -72,6 +78,7 @@ class LossTerms:
     loops: frozenset[tuple] = frozenset()
     may_ignore: bool = False
     difference: float = 0.0
+    needed_share: float | None = None
     is_untested: bool = False
     needs_pairs: bool = False
     labelled: tuple[int, ...] = ()
@@ -86,9 +93,14 @@ class LossTerms:
         return {site: term for site, term in self.terms.items() if term.is_counted}
 
     @property
+    def is_declared(self) -> bool:
+        """Whether `problem.counting` is a function that returns what the whole loss divides by."""
+        return DECLARED in self.terms
+
+    @property
     def has_rules(self) -> bool:
         """Whether all counts are known before the forward pass."""
-        return all(term.rule for term in self.counted.values())
+        return self.is_declared or all(term.rule for term in self.counted.values())
 
     @property
     def grows_with_samples(self) -> bool:

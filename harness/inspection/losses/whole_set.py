@@ -23,6 +23,7 @@ def whole_loss[Part: Sized](
     terms: LossTerms,
     parts: Iterable[Part],
     loss_of: Callable[[Part], torch.Tensor],
+    count_of: Callable[[Part], float],
     seen: Callable[[Reductions], None] | None = None,
 ) -> float | None:
     """Return the loss of all samples of some batches; None if none of them has a label.
@@ -31,22 +32,38 @@ def whole_loss[Part: Sized](
     values. Any other part of the loss, such as the load-balancing loss of experts, is averaged over the batches.
 
     Args:
+        count_of: returns the declared count of the batch that `loss_of` has just got, if the loss has one.
         seen: a callback that gets the reductions of each batch after its first pass.
     """
     batches = list[Part]()
     losses = list[float]()
+    counts = list[float]()
     by_batch = list[dict[Site, Reduction]]()  # the terms that each batch has computed
     for batch in parts:
         watcher = Reductions(terms.in_model)
         with watcher.watching() if terms.sites or seen else nullcontext():
             losses.append(float(loss_of(batch)))
         batches.append(batch)
+        if terms.is_declared:
+            counts.append(count_of(batch))
         by_batch.append(_select_terms(terms, watcher))
         if seen:
             seen(watcher)
     if terms.is_sum:
         return math.fsum(losses)
+    if terms.is_declared:
+        return _compute_weighted_mean(losses, counts) if any(counts) else None
+    return _pool_terms(terms, batches, loss_of, losses, by_batch)
 
+
+def _pool_terms[Part: Sized](
+    terms: LossTerms,
+    batches: Sequence[Part],
+    loss_of: Callable[[Part], torch.Tensor],
+    losses: list[float],
+    by_batch: Sequence[Mapping[Site, Reduction]],
+) -> float | None:
+    """Return the result of `whole_loss`, given the loss and the terms of each batch's first pass."""
     # The first pass suffices if the batches' losses can be averaged, or if the loss is a single term.
     sizes = list(map(len, batches))
     by_term = _group_by_term(terms, by_batch)

@@ -2,7 +2,7 @@
 
     a sample                                             its loss
     (a, b, y)                                            loss(model(a, b), y)
-    {"image": x, "label": y, "file": "a.png"}            loss(model(x), y), since text is left out
+    {"image": x, "label": y, "file": "a.png"}            loss(model(x), y), unless `forward` names `file` (texts.py)
     {"input_ids": a, "attention_mask": b, "labels": y}   loss(model(input_ids=a, attention_mask=b), y)
     an object with the attribute y, such as a graph      loss(model(graph), graph.y)
 
@@ -39,6 +39,7 @@ from harness.problems.named.targets import reported
 from harness.problems.streams.samples import copied
 from harness.problems.streams.stream import SHARE_INDICES, Stream
 from harness.problems.users.custom.sample_users import UserPart
+from harness.problems.users.custom.texts import Parameters, is_text, select_inputs
 from harness.state.batch_objects import Nesting, ObjectRow, is_batch_object, wrap_object
 from harness.state.random_streams import GeneratorStates, forked_generators
 
@@ -59,11 +60,12 @@ class Batches:
         field: the setting that names the dataset.
         collate_fn: makes a batch of a list of samples; None to stack them.
         inputs: the keys, positions or attributes of the model's arguments in a batch; empty to pass everything except
-            the target and strings, or an object as a whole.
+            the target and the texts that `forward` does not name, or an object as a whole.
         target: the key, position or attribute of the target; None for the last position or a usual key.
         dtype: the dtype to which floating-point data are converted.
         has_own_loss: whether the model takes the target too, and returns the loss. Samples then need no target.
         user: the part that holds the sample's user, which is left out; None if there is none.
+        read_parameters: returns the parameters of the model's `forward`. It is called only if samples have texts.
     """
 
     dataset: Any
@@ -74,6 +76,7 @@ class Batches:
     dtype: torch.dtype
     has_own_loss: bool = False
     user: UserPart | None = None
+    read_parameters: Callable[[], Parameters] = dict
 
     def __post_init__(self) -> None:
         kind = type(self.dataset)
@@ -234,10 +237,18 @@ class Batches:
                 inputs, target = self._split(self.collate_fn(_copy_samples(samples) if is_kept else samples))
             else:
                 inputs, target = default_collate([_convert_to_arrays(self._split(sample)) for sample in samples])
-        by_name = len(inputs) > 1 and all(isinstance(key, str) for key in inputs)
-        batch = ((), inputs, target) if by_name else (tuple(inputs.values()), {}, target)
-        leaves, nesting = tree_flatten(batch, is_leaf=is_batch_object)
+        leaves, nesting = tree_flatten((*self._arrange_inputs(inputs), target), is_leaf=is_batch_object)
         return list(map(self._convert_leaf, leaves)), nesting
+
+    def _arrange_inputs(self, inputs: dict) -> tuple[tuple, dict[str, Any]]:
+        """Return the model's positional and keyword arguments. The texts of all samples together become one leaf."""
+        others = [key for key, part in inputs.items() if not is_text(part)]
+        inputs = {key: part if key in others else ObjectRow(part) for key, part in inputs.items()}
+        if len(inputs) < 2 or not all(isinstance(key, str) for key in inputs):
+            return tuple(inputs.values()), {}
+        if len(others) == 1 and not self.inputs and others[0] not in self.read_parameters():
+            return (inputs.pop(others[0]),), inputs  # the only input beside texts may have any name in `forward`
+        return (), inputs
 
     def _split(self, sample: Any) -> tuple[dict, Any]:
         """Return the inputs, by key or position, and the target of a sample or a batch; () if it needs no target."""
@@ -252,7 +263,7 @@ class Batches:
         # Unless a setting names the target, it is a mapping's only usual key, or a sequence's last part.
         candidates = [key for key in _TARGETS if key in parts] if isinstance(sample, Mapping) else list(parts)[-1:]
         target = candidates[0] if self.target is None and len(candidates) == 1 else self.target
-        inputs = self.inputs or [key for key, part in parts.items() if key != target and not _is_text(part)]
+        inputs = self.inputs or select_inputs(parts, target, self.has_own_loss, self.read_parameters)
         has_inputs = parts.keys() >= set(inputs)
         lacks_named_target = self.target is not None and target not in parts
         if self.has_own_loss and has_inputs and not lacks_named_target:  # the model takes the target too
@@ -289,6 +300,8 @@ class Batches:
         if not isinstance(value, torch.Tensor):
             if value is None:
                 return _ABSENT
+            if isinstance(value, ObjectRow):
+                return value
             if is_batch_object(value):
                 return wrap_object(value, self.dtype)
             if self.collate_fn and isinstance(value, Number | str):  # such as the `image_id` in a detector's targets
@@ -357,10 +370,6 @@ def _is_plain_tensor(value: Any) -> bool:
     """Return whether a value is a dense tensor on the CPU, with a dtype that `index_select` takes."""
     is_dense = type(value) is torch.Tensor and value.is_cpu and value.layout is torch.strided and not value.is_nested
     return is_dense and value.dtype not in (torch.uint16, torch.uint32, torch.uint64)
-
-
-def _is_text(part: Any) -> bool:
-    return not isinstance(part, torch.Tensor | np.ndarray) and all(isinstance(leaf, str) for leaf in tree_leaves(part))
 
 
 def _convert_to_arrays(value: Any) -> Any:

@@ -1,4 +1,4 @@
-"""Only a rank's own training advances the state of its loss, and checkpoints hold that state."""
+"""Only a rank's own training advances the state of its loss, and evaluations and checkpoints get it."""
 
 from collections import deque
 from dataclasses import replace
@@ -7,7 +7,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
-from own_losses import SPLITS, by_pytorch, padded, problem_of, tagger, tokens
+from lasting import outcome_of
+from own_losses import CLASSES, SPLITS, Split, by_pytorch, padded, problem_of, tagger, tokens
 from own_models import by_twinclock, checked
 from torch import nn
 
@@ -49,6 +50,46 @@ def test_evaluation_is_in_eval_mode_and_changes_nothing() -> None:
     problem = problem_of(tagger(), padded(), Annealed(), minibatch_size=len(inputs))
     for _ in range(2):
         assert problem.evaluate(tagger())["train/loss"] == pytest.approx(tokens(tagger()(inputs), labels).item())
+
+
+class Centred(nn.Module):
+    """Pulls the scores towards a centre. A step moves that centre in a buffer, a frozen parameter and a helper."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.register_buffer("centre", torch.zeros(CLASSES))
+        self.offset = nn.Parameter(torch.zeros(()), requires_grad=False)
+        self.ramp = Ramp()
+
+    def forward(self, scores: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
+        loss = (scores - self.centre - self.offset - 0.1 * self.ramp.calls).square().mean()
+        if self.training:
+            self.centre += 0.2
+            self.offset += 0.3
+            self.ramp.calls += 1
+        return loss
+
+
+@pytest.mark.slow(except_for=["simulated", "last stage"], all_cases=True)
+@pytest.mark.parametrize(
+    "split",
+    [
+        pytest.param(SPLITS["all_reduce"], id="simulated"),
+        pytest.param(Split("algorithm=pipeline algorithm.micro_batches=1", 2, 1), id="last stage"),
+        pytest.param(Split("algorithm=ddp hardware=cpu", 2, 2), id="real"),
+        pytest.param(Split("algorithm=fsdp hardware=cpu evaluate_on=workers", 2, 2), id="on workers"),
+    ],
+)
+def test_a_run_evaluates_its_loss_with_the_trained_state(split: Split, tmp_path: Path) -> None:
+    inputs, labels = padded().tensors
+    model = tagger()
+    loss = Centred().double()
+    model.load_state_dict(by_pytorch(model, padded(), loss))
+    problem = problem_of("own_losses.tagger", "own_losses.padded", f"{__name__}.Centred")
+    outcome = outcome_of(split(checked, problem)[0], tmp_path)
+    assert outcome.rows[0]["train/loss"] == pytest.approx(Centred().eval()(tagger()(inputs), labels).item())
+    assert outcome.summary["train/loss"] == pytest.approx(loss.eval()(model(inputs), labels).item())
+    assert [file.name for file in tmp_path.glob("*.safetensors")] == ["model.safetensors"]
 
 
 def test_a_resumed_run_goes_on_with_the_state_of_its_loss(tmp_path: Path) -> None:

@@ -1,0 +1,88 @@
+"""The model gets the texts of a batch that its `forward` names, and no others."""
+
+import pytest
+import torch
+from own_losses import SAMPLES, SPLITS, by_pytorch, problem_of
+from own_models import assert_equal, by_twinclock
+from torch import nn
+from torch.nn.functional import cross_entropy
+from torch.utils.data import TensorDataset
+
+from harness.errors import UserError
+
+FEATURES = torch.randn(SAMPLES, 4, dtype=torch.float64, generator=torch.Generator().manual_seed(0))
+LABELS = FEATURES.argmax(1)
+TASKS = ["negated" if row[0] > 0 else "plain" for row in FEATURES]
+TUPLES = list(zip(FEATURES, TASKS, LABELS, strict=True))
+
+
+class Plain(nn.Linear):
+    def __init__(self):
+        torch.manual_seed(0)
+        super().__init__(4, 4, dtype=torch.float64)
+
+
+class Optional(Plain):
+    def forward(self, x, task=None, **others):
+        assert not others
+        signs = torch.tensor([-1 if name == "negated" else 1 for name in task or ["plain"] * len(x)])
+        return super().forward(x) * signs[:, None]
+
+
+class Required(Optional):
+    def forward(self, x, task):
+        return super().forward(x, task)
+
+
+class WithOwnLoss(Optional):
+    def forward(self, x, task, labels):
+        return cross_entropy(super().forward(x, task), labels)
+
+
+class Judge(Plain):
+    """Finds each sample's task in its features."""
+
+    def forward(self, x):
+        return super().forward(x) * torch.where(x[:, :1] > 0, -1, 1)
+
+
+def name_parts(key):
+    return [{key: row, "task": task, "path": "a.png", "labels": label} for row, task, label in TUPLES]
+
+
+def collate(samples):
+    rows, tasks, labels = zip(*samples, strict=True)
+    return {"x": torch.stack(rows), "task": list(tasks), "labels": torch.stack(labels)}
+
+
+CASES = {
+    "mapping": (Optional, name_parts("x"), cross_entropy, {}),
+    "other name": (Optional, name_parts("image"), cross_entropy, {}),
+    "collate_fn": (Optional, TUPLES, cross_entropy, {"collate_fn": f"{__name__}.collate"}),
+    "tuple": (Required, TUPLES, cross_entropy, {}),
+    "inputs": (Optional, TUPLES, cross_entropy, {"inputs": [0, 1]}),
+    "own loss": (WithOwnLoss, TUPLES, "model", {}),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_evaluation_passes_the_texts_that_forward_names(case):
+    kind, samples, loss, settings = CASES[case]
+    evaluated = problem_of(kind(), samples, loss, **settings).evaluate(kind())
+    assert evaluated["train/loss"] == pytest.approx(cross_entropy(Judge()(FEATURES), LABELS).item())
+
+
+def test_workers_and_micro_batches_get_the_texts_of_their_samples():
+    trained = SPLITS["ddp"](by_twinclock, problem_of(Optional(), name_parts("x"), cross_entropy))
+    assert_equal(trained, by_pytorch(Judge(), TensorDataset(FEATURES, LABELS), cross_entropy))
+
+
+@pytest.mark.parametrize("samples", [TUPLES, name_parts("x")], ids=["tuple", "mapping"])
+def test_a_text_that_forward_does_not_name_is_left_out(samples):
+    evaluated = problem_of(Plain(), samples, cross_entropy).evaluate(Plain())
+    assert evaluated["train/loss"] == pytest.approx(cross_entropy(Plain()(FEATURES), LABELS).item())
+
+
+def test_the_text_of_a_tuple_is_not_guessed_to_be_an_optional_argument():
+    with pytest.raises(UserError, match=r"part 1 is a text.*set problem\.inputs .*\[0\] or \[0, 1\]"):
+        problem_of(Optional(), TUPLES, cross_entropy).evaluate(Optional())
