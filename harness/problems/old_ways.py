@@ -13,12 +13,12 @@ class OldWays:
         has_old_shards: whether the model is sharded as in checkpoints of format 1, which need that layout.
         pools_mixed_loss: whether a loss of means and sums is evaluated on all samples as one batch.
         has_old_test_samples: whether the curves use the first samples of a test stream, and any `collate_fn`.
-            Otherwise they use a fair sample, and no random `collate_fn`. The summary has the whole test set anyway.
+            Otherwise they use a fair sample, and a random `collate_fn` is refused. The summary has the whole test set.
         has_first_training_samples: whether `train/loss` uses the first samples of a stream, and no fair sample.
         only_warns_about_data: whether wrong data get a warning in place of a refusal.
         skips_test_of_shares: whether the shares of a stream go untested before the run.
         keeps_wrappers: whether the model keeps the wrappers of `torch.compile`, whose names are in the checkpoints.
-        takes_first_scalar: whether the loss is the first of the model's scalars, and not the one that includes all.
+        takes_first_scalar: whether the loss is the first of the model's scalars, whatever the others are.
     """
 
     has_old_shards: bool = False

@@ -27,6 +27,7 @@ from harness.state.attributes import AttributeRoles, ModuleAttributes
 from harness.state.buffers import Buffers, ChangedBuffers
 from harness.state.compiled import has_wrappers, remove_wrappers_
 from harness.state.contents import ModelContents
+from harness.state.loss_state import RankLoss
 from harness.state.random_streams import GENERATORS_LOCK, forked_generators
 from harness.state.statistics import mark_statistics_
 from harness.state.watched_parameters import watched_parameters
@@ -42,6 +43,7 @@ class BuiltModels:
         frozen_too: whether to watch frozen parameters; see `ChangedBuffers`.
         attributes_too: whether to watch the modules' other attributes, and the model's contents, for checkpoints.
         roles: those of the attributes of a user's model, which snapshots then have; None for any other model.
+        loss: the rank's own loss, whose state snapshots have too.
     """
 
     def __init__(
@@ -50,7 +52,9 @@ class BuiltModels:
         frozen_too: bool,
         attributes_too: bool = False,
         roles: AttributeRoles | None = None,
+        loss: RankLoss | None = None,
     ) -> None:
+        self._loss = loss
         self._saves = attributes_too
         self._roles = roles
         self._attributes: list[ModuleAttributes] = []  # one for each model, if its attributes are watched
@@ -101,7 +105,8 @@ class BuiltModels:
             changed[seed] = copies
         for seed, attributes in reversed(list(zip(self._seeds, self._attributes, strict=True))):
             changed[seed] = {**changed[seed], **attributes.encode_for_snapshot()}
-        return changed
+        of_loss = {} if self._loss is None else self._loss.encode_for_snapshot()
+        return {seed: {**buffers, **of_loss} for seed, buffers in changed.items()}
 
     def changed_in_first(self) -> Buffers:
         """Return copies of the changed buffers for the seed of the first model."""

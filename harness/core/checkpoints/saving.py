@@ -25,6 +25,7 @@ from harness.state.buffers import Buffers
 from harness.state.building import BuiltModels
 from harness.state.contents import plain_name
 from harness.state.evaluation_point import EvaluationPoint
+from harness.state.loss_state import LOSS_STATE
 from harness.state.stateful import plain
 from harness.state.tensor_files import is_dense
 
@@ -158,6 +159,8 @@ class ModelSaver:
         names = {} if self._models.contents is None else self._models.contents.names
         for wrapped_name, buffer in buffers.items():
             name = plain_name(wrapped_name)
+            if name == LOSS_STATE:  # it is no part of the model, and each rank saves its own
+                continue
             if is_dense(buffer) and names.get(name, name) == name:  # a tied buffer is saved only under its first name
                 yield Item((MODEL if name in names else BUFFERS, name), Shard.whole(buffer), OfferKind.CHANGED)
 

@@ -6,6 +6,7 @@ from pathlib import Path
 from torch import nn
 
 from harness.problems.base import Problem
+from harness.state.loss_state import LOSS_STATE
 from harness.state.weights import rename_for_member, save_merged, save_weights
 
 
@@ -18,6 +19,7 @@ def write_models(
         changed: the names of the buffers that training has changed.
         home: the run's folder, to which the files will be moved.
     """
+    changed = [name for name in changed if name != LOSS_STATE]
     for member, model in reversed(list(enumerate(models))):  # member 0 comes last, since all are saved under its name
         problem.prepare_for_use_(model)
         save = save_merged if problem.merges_adapters else save_weights

@@ -41,6 +41,12 @@ def continues_stored_work(setup: Setup, since: Release = (0, 23)) -> bool:
     invocation = setup.invocation
     if invocation.sibling is not None or (invocation.has_directory and has_run(invocation.directory)):
         return True
+    return is_in_earlier_sweep(setup, since)
+
+
+def is_in_earlier_sweep(setup: Setup, since: Release = (0, 23)) -> bool:
+    """Return whether a run is a job of a sweep that a release before `since` has begun."""
+    invocation = setup.invocation
     if invocation.sweep is None or not (file := Path(invocation.sweep.directory, SWEEP_FILE)).is_file():
         return False
     return parse_release(read_command_file(file, SWEEP_FORMAT).get(SWEEP_RELEASE)) < since

@@ -1,12 +1,10 @@
 """Lists the caveats about a user's code that breaks an assumption (harness/runner/checks/assumptions.py)."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from harness.problems.base import Problem
-from harness.problems.changed_attributes import ChangedAttributes, find_changed_attributes
-from harness.problems.users.custom.random_test_set import find_test_randomness
+from harness.problems.users.custom.random_test_set import find_random_setting
 from harness.problems.users.custom.supervised import Supervised
-from harness.state.loss_state import LOSS_PATH
 from harness.state.model_copies import NEW_MODEL
 from harness.terminal.caveats import Caveat
 
@@ -19,21 +17,12 @@ def list_code_caveats(problem: Problem) -> list[Caveat]:
     sharing = describe_sharing(problem)
     if sharing:
         caveats.append(Caveat("evaluation", f"{sharing}, so the initial loss may be wrong", NEW_MODEL))
-    caveats += _describe_attributes(find_changed_attributes(problem))
-    setting = find_test_randomness(problem).setting if isinstance(problem, Supervised) else ""
+    setting = find_random_setting(problem) if isinstance(problem, Supervised) else ""
     if setting:
         sentence = f"problem.{setting} is random, so eval/* are measured on augmented test samples"
         fix = "set problem.test_collate_fn" if setting == "collate_fn" else "give the test set no random transform"
         caveats.append(Caveat("evaluation", sentence, fix))
     return caveats
-
-
-def _describe_attributes(attributes: ChangedAttributes) -> Iterator[Caveat]:
-    """Yield a caveat on the attributes of the loss object that training changes."""
-    loss_names = join_names([name for name in attributes.missed if name.startswith(LOSS_PATH)])
-    if loss_names:
-        sentence = f"training changes {loss_names}, but the loss is evaluated in its initial state"
-        yield Caveat("evaluation", sentence, "move that state into a buffer of the model, or ignore it in eval mode")
 
 
 def join_names(names: Sequence[str]) -> str:

@@ -183,7 +183,7 @@ class Resume:
             changes_augmentation = key == "loader.seed_by" and old is not None
             changes_training = group in TRAINING or key == "weights.load" or changes_augmentation
             is_steering = _find_algorithm_field(key) in STEERING
-            is_answer = key in ASKED_SETTINGS and old is None  # the run began before a check asked for this setting
+            is_answer = key in ASKED_SETTINGS and old in (None, "auto")  # the run began before a check asked for it
             is_allowed = (key, old, new) in allowed or is_steering or is_answer or key == "budget.observations"
             if changes_training and not is_allowed:
                 raise self._make_refusal((key, old, new), "how the run trains")

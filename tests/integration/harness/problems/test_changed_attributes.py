@@ -208,9 +208,4 @@ class Weighted(nn.Module):
 
 
 def test_a_value_in_a_long_dict_is_noticed() -> None:
-    assert find_changed_attributes(problem_of(tagger(), padded(), Weighted())).missed == ("problem.loss.weights",)
-
-
-def test_the_evaluated_loss_lacks_even_its_buffers() -> None:
-    (caveat,) = list_code_caveats(problem_of(tagger(), padded(), StatefulLoss("buffer")))
-    assert caveat.sentence == "training changes problem.loss.buffer, but the loss is evaluated in its initial state"
+    assert find_changed_attributes(problem_of(tagger(), padded(), Weighted())).evaluated == ("problem.loss.weights",)
