@@ -326,7 +326,7 @@ def are_identical(first: Collection[Any], second: Collection[Any]) -> bool:
 
 
 @cache
-def list_slots(kind: type) -> list[str]:
+def list_slots(kind: Any) -> list[str]:
     """Return the names of the attributes that the objects of a class keep outside of a `__dict__`."""
     if kind is CellType:
         return ["cell_contents"]

@@ -2,8 +2,14 @@
 
 from collections.abc import Sequence
 
-ASKED_SETTINGS = ("target.mode", "algorithm.schedule.options.mode", "problem.pooled_buffers")
-ASKED_SETTINGS += ("problem.loss_output", "problem.test_collate_fn", "problem.counting")
+ASKED_SETTINGS = (
+    "target.mode",
+    "algorithm.schedule.options.mode",
+    "problem.pooled_buffers",
+    "problem.loss_output",
+    "problem.test_collate_fn",
+    "problem.counting",
+)
 
 
 def list_answers(saved: Sequence[str], typed: Sequence[str]) -> list[str]:

@@ -161,9 +161,18 @@ def test_outputs_without_the_loss_are_refused(pack, named, message):
         own_loss(Penalized(pack), DATA.tensors, {}, {}, named)
 
 
-def test_only_a_model_that_computes_its_loss_has_a_loss_output():
-    with pytest.raises(UserError, match=r"problem\.loss_output must be null unless problem\.loss=model"):
-        problem_of(tagger(), DATA, tokens, loss_output=0)
+@pytest.mark.parametrize(
+    ("pack", "named"),
+    [
+        (lambda loss: {"perplexity": loss.exp(), "loss": loss}, None),
+        (lambda loss: (loss, 7), None),
+        (lambda loss: (loss.exp(), loss), 1),
+    ],
+    ids=["entry", "only scalar", "named"],
+)
+def test_a_loss_function_may_return_further_values(pack, named):
+    problem = problem_of(tagger(), DATA, lambda scores, labels: pack(tokens(scores, labels)), loss_output=named)
+    assert_equal(SPLITS["ddp"](by_twinclock, problem), by_pytorch(tagger(), DATA, tokens))
 
 
 @pytest.mark.slow(except_for=["sim_ethernet"])
