@@ -9,7 +9,6 @@ import re
 from abc import ABC, abstractmethod
 from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Mapping
-from functools import cache
 from types import CellType, MemberDescriptorType, ModuleType
 from typing import Any, override
 
@@ -325,8 +324,7 @@ def are_identical(first: Collection[Any], second: Collection[Any]) -> bool:
     return len(first) == len(second) and all(map(operator.is_, first, second, strict=False))
 
 
-@cache
-def list_slots(kind: Any) -> list[str]:
+def list_slots(kind: type) -> list[str]:
     """Return the names of the attributes that the objects of a class keep outside of a `__dict__`."""
     if kind is CellType:
         return ["cell_contents"]
