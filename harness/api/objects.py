@@ -7,10 +7,8 @@ find its baseline and its real or simulated twin. cloudpickle also stores the cl
 import hashlib
 import os
 from collections.abc import Mapping
-from functools import partial
 from inspect import isgeneratorfunction
 from pathlib import Path
-from types import FunctionType
 from typing import Any
 
 import torch
@@ -20,7 +18,6 @@ from torch import nn
 from harness.api import pickling
 from harness.errors import UserError, require, unwritable
 from harness.problems.streams.stream import is_stream
-from harness.state.users_globals import add_unpickled_code
 
 
 def as_settings(objects: Mapping[str, Any], folder: Path) -> list[str]:
@@ -58,16 +55,13 @@ def as_settings(objects: Mapping[str, Any], folder: Path) -> list[str]:
 def loaded(path: str) -> Any:
     """Load a new copy of a pickled object. Its tensors are memory-mapped, so that workers share a dataset."""
     try:
-        value = torch.load(path, map_location="cpu", pickle_module=pickling, weights_only=False, mmap=True)
+        return torch.load(path, map_location="cpu", pickle_module=pickling, weights_only=False, mmap=True)
     except pickling.EarlierBytecode as error:
         saving = f"torch.save(OBJECT, {path!r}, pickle_module=cloudpickle)"
         fix = f"keep a copy of that file, create the same object again, and replace the file with {saving}"
         if Path(path).name.startswith("algorithm-"):
             fix = "repeat the call in Python, and pass algorithm= again"
         raise UserError(f"{path} has the bytecode of an earlier Python, which this one cannot run: {fix}") from error
-    functions = [value] if isinstance(value, FunctionType | partial) else []
-    add_unpickled_code([*pickling.list_classes(), *functions])
-    return value
 
 
 def iterated(path: str) -> Any:

@@ -76,11 +76,6 @@ def _make_code(*arguments: Any) -> CodeType:
     return CodeType(*arguments)
 
 
-def list_classes() -> list[type]:
-    """Return the classes of a notebook or a script that this process has pickled or unpickled."""
-    return list(internals._DYNAMIC_CLASS_TRACKER_BY_ID.values())
-
-
 @contextmanager
 def protect_classes() -> Iterator[None]:
     """Let a block unpickle objects of a notebook's or a script's classes without changing any class that exists.

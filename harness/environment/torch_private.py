@@ -27,7 +27,6 @@ NEEDS = {  # feature -> module -> names in it; "old|new" is a name that differs 
     },
     "wandb in a GPU's backward pass": {"torch": "_C._is_key_in_tls _C._get_obj_in_tls"},
     "shared frozen parameters": {"torch": "_lazy_clone UntypedStorage._cdata", "torch._C": "_storage_Use_Count"},
-    "a global tensor that training changes": {"torch._C._autograd": "_unsafe_set_version_counter"},
     "a large model": {"torch._C": "_swap_tensor_impl", "torch": "Tensor._make_subclass nn.Module._apply"},
     "a group of real processes": {
         "torch": "autograd.Variable._execution_engine _C._DisableTorchDispatch "

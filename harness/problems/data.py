@@ -13,7 +13,6 @@ import torch
 from harness.data_files.user_names import format_user
 from harness.problems.batch import Layout
 from harness.state.random_streams import RandomStream, forked_generators
-from harness.state.users_globals import changing_initial_globals
 from twinclock_imports.users_modules import is_ours
 lazy from harness.problems.streams.stream import Stream
 
@@ -24,13 +23,6 @@ class ProblemData(ABC):
     """A base class of `Problem`, which has the size of the training set, its rows, its labels and its users."""
 
     loss_reads: ClassVar[tuple[str, ...]] = ()  # names of the cached tensors that `loss` reads; `to` moves them
-
-    def __init_subclass__(cls, **options: Any) -> None:
-        """Let all ranks see the global variables that a user's cached property sets, since it runs only once."""
-        super().__init_subclass__(**options)
-        for member in vars(cls).values():
-            if isinstance(member, cached_property) and not is_ours(cls.__module__):
-                member.func = changing_initial_globals(member.func)
 
     @property
     @abstractmethod

@@ -7,14 +7,12 @@ from typing import Any, cast
 import torch
 
 from harness.environment.torch_private import tree_map_only
-from harness.state.users_globals import as_one_pass
 
 
 def keep_needed_autograd[Method: Callable[..., Any]](method: Method) -> Method:
     """Wrap a problem's method that computes its loss, so that it has autograd even under `torch.no_grad`.
 
     This happens only if the dry run has seen the loss differentiate. The caller then gets results without a graph.
-    The method also gets `as_one_pass`, which every such method needs.
     """
 
     @wraps(method)
@@ -25,4 +23,4 @@ def keep_needed_autograd[Method: Callable[..., Any]](method: Method) -> Method:
         with torch.enable_grad():
             return tree_map_only(torch.Tensor, torch.Tensor.detach, method(problem, *arguments, **options))
 
-    return as_one_pass(cast(Method, compute_loss))
+    return cast(Method, compute_loss)

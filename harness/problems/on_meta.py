@@ -21,7 +21,6 @@ from harness.state.compiled import compile_copy_
 from harness.state.deferred.host_copy import can_be_shared, once_a_host
 from harness.state.deferred.model import OnMeta, bytes_of, deferred, recorded
 from harness.state.deferred.recording import Recording
-from harness.state.users_globals import isolate_globals
 from twinclock_imports.users_modules import is_ours
 lazy from harness.problems.base import Problem
 
@@ -89,7 +88,7 @@ def hollow_from(problem: Problem) -> int:
 
 def examine(problem: Problem) -> ModelFacts:
     """Build a problem's model to find its sizes, on "meta" if it can be built there."""
-    with unwatched(), _disable_current_modes(), isolate_globals():
+    with unwatched(), _disable_current_modes():
         try:
             with recorded(hollow_from(problem)) as recording:
                 return _measure_model(problem, recording)

@@ -18,7 +18,6 @@ from harness.problems.on_meta import CPU, all_on_meta, on_meta
 from harness.problems.structure.chain import chain_of
 from harness.state.building import unwatched
 from harness.state.parameters import Slot, layout_of
-from harness.state.users_globals import change_initial_globals, isolate_globals
 lazy from harness.problems.layered import Layered
 
 META = torch.device("meta")
@@ -38,8 +37,7 @@ def shapes_of(problem: Problem) -> Any:
     """Return the model on the device "meta", where tensors have only shapes."""
     if problem.is_fake:
         return load_evenly_(copy_of(_template(problem)))  # fake tokens cannot be routed, so experts get equal loads
-    with isolate_globals():
-        return _build_on_meta(problem)
+    return _build_on_meta(problem)
 
 
 @cached_on_problem
@@ -61,8 +59,10 @@ def model_to_look_at(problem: Problem) -> nn.Module:
     """Return a model only for inspection, whose tied parameters stay tied. `shapes_of` may untie a user's."""
     if problem.is_fake:
         return _template(problem)
-    with _disable_current_modes(), unwatched(), isolate_globals():
-        return on_meta(problem, 0, CPU).model if problem.is_large else problem.build_model(CPU, 0)
+    if problem.is_large:
+        return on_meta(problem, 0, CPU).model
+    with _disable_current_modes(), unwatched():
+        return problem.build_model(CPU, 0)
 
 
 def _build_on_meta(problem: Problem) -> nn.Module:
@@ -75,8 +75,7 @@ def _build_on_meta(problem: Problem) -> nn.Module:
 @cached_on_problem
 def _template(problem: Problem) -> nn.Module:
     """Return the one model that all models of a fake problem are copied from, since building it is slow."""
-    with change_initial_globals():  # its copies need what the constructor leaves in global variables
-        model = _build_on_meta(problem)
+    model = _build_on_meta(problem)
     assume_whole_sequences()
     return model
 

@@ -18,7 +18,6 @@ from harness.errors import UserError, guard_optional_check
 from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, get_dry_run_results
 from harness.state.random_streams import GeneratorStates, forked_generators
-from harness.state.users_globals import isolate_globals
 
 MANIFEST_KEY = "quick_sample_sketch"
 SKETCHED_SAMPLES = 16
@@ -122,7 +121,7 @@ def _is_repeatable(problem: Problem, sketch: Sketch, draws: Draws) -> bool:
 
 
 def _read_samples(problem: Problem) -> tuple[Sketch, Draws]:
-    with guard_optional_check(), forked_generators(0), isolate_globals(), send_calls_to(EARLY):
+    with guard_optional_check(), forked_generators(0), send_calls_to(EARLY):
         sketch = _gather_sketch(problem, problem.num_samples)
         states = GeneratorStates.now()
         return sketch, (states.cpu.tolist(), states.numpy, states.python)
@@ -130,8 +129,7 @@ def _read_samples(problem: Problem) -> tuple[Sketch, Draws]:
 
 
 def _sketch_samples(problem: Problem, num_samples: int) -> Sketch:
-    # A caller may even have no data.
-    with guard_optional_check(), forked_generators(0), isolate_globals(), send_calls_to(EARLY):
+    with guard_optional_check(), forked_generators(0), send_calls_to(EARLY):  # a caller may even have no data
         return _gather_sketch(problem, num_samples)
     return []  # reading has failed, and the guard has suppressed the error
 

@@ -5,7 +5,6 @@ from harness.environment.wandb_calls.routing import EARLY, send_calls_to
 from harness.runner.checks import apply_checks
 from harness.runner.kinds import choose_kind
 from harness.runner.setup import Setup
-from harness.state.users_globals import isolate_globals
 
 
 @remember_interrupts()
@@ -19,5 +18,4 @@ def check_setup(setup: Setup) -> tuple[Setup, list[str]]:
     Raises:
         UserError: with a sentence that names what would work.
     """
-    with isolate_globals():  # checks read samples and call the user's parts, also outside of dry runs
-        return apply_checks(setup, choose_kind(setup.problem, setup.timed_as).checks)
+    return apply_checks(setup, choose_kind(setup.problem, setup.timed_as).checks)

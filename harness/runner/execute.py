@@ -5,6 +5,7 @@ from dataclasses import replace
 from functools import partial
 
 from harness.core.checkpoints.folder import CheckpointFolder
+from harness.core.measuring.measures import SHARED_STATE
 from harness.core.serialization.spool import free_earlier_runs
 from harness.kernels.compiling import announced
 from harness.records.manifest import RunInfo
@@ -17,6 +18,8 @@ from harness.runner.program.making import make_program
 from harness.runner.program.timed_as import why_untimed
 from harness.runner.resume.attempts import Attempts, Execute
 from harness.runner.setup import Setup
+from harness.state.part_states import fingerprint_classes
+from harness.state.parts import find_users_parts
 from harness.terminal.progress import Progress
 
 
@@ -57,7 +60,13 @@ def execute_run(
         plan = choose_kind(setup.problem, setup.timed_as).plan_evaluation(setup)
         live = Live(setup, program.budget_samples, curves, progress, update, program.probes, plan)
         live.evaluator.folder = curves.folder
+        parts = find_users_parts(setup.algorithm)
+        initial_fingerprints = fingerprint_classes(parts)  # to notice changed class attributes, which ranks share
         execution = attempts.execute(program, live, progress.say, execute)
+    fingerprints = fingerprint_classes(parts)
+    changed_attributes = [name for name in fingerprints if fingerprints[name] != initial_fingerprints.get(name)]
+    if changed_attributes:
+        execution.metrics[SHARED_STATE] = changed_attributes
     return Executed(setup, program, execution, attempts, live, label, home)
 
 

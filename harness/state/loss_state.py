@@ -1,9 +1,9 @@
 """The state that a user's loss keeps in its attributes, such as the counter of an annealed term.
 
 Each rank makes a loss of its own, which only its training advances, and checkpoints save it as they save the parts of
-an algorithm (`part_states.py`). Dry runs and evaluations use another one, and put its state back after each call. For
-state in global variables, see `users_globals.py`. Evaluations still advance a Python generator, and an array of over
-1 MiB, that a loss keeps. A loss that fails or is not finite in eval mode is evaluated in train mode.
+an algorithm (`part_states.py`). Dry runs and evaluations use another one, and put its state back after each call. State
+in global variables and closures is not seen. Evaluations still advance a Python generator, and an array of over 1 MiB,
+that a loss keeps. A loss that fails or is not finite in eval mode is evaluated in train mode.
 
 A snapshot has what training has changed in the loss, as one more attribute of the model (`attribute_values.py`). So an
 evaluation gets the state of the lowest rank that has computed a loss. Saved weights do not have it.
@@ -11,7 +11,7 @@ evaluation gets the state of the lowest rank that has computed a loss. Saved wei
 
 import inspect
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import partial
 from typing import Any
@@ -25,7 +25,6 @@ from harness.state.buffers import checksum
 from harness.state.fingerprints import take_fingerprint
 from harness.state.kept_attributes import KeptAttributes, list_owners, locate_attributes
 from harness.state.lazy_copies import is_ordinary
-from harness.state.users_globals import keep_globals
 
 LOSS_PATH = "problem.loss"  # the name of the loss in messages and in checkpoints
 _ATTRIBUTE = "_state_of_the_loss"  # the attribute of an evaluated model that has the state of its loss
@@ -113,12 +112,10 @@ def may_have_state(loss: Callable) -> bool:
     return type(loss).__module__ != nn.MSELoss.__module__
 
 
-@contextmanager
-def keep_rank_loss() -> Iterator[None]:
-    """Run passes that are no steps, after which the calling rank's loss and global variables are as before."""
+def keep_rank_loss() -> AbstractContextManager[Any]:
+    """Return a context for passes that are no steps, after which the calling rank's loss is as before."""
     loss = get_rank_loss()
-    with keep_globals(), nullcontext() if loss is None else keep_state(loss.function):
-        yield
+    return nullcontext() if loss is None else keep_state(loss.function)
 
 
 def keep_state(loss: Callable) -> KeptAttributes:

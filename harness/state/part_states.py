@@ -207,3 +207,17 @@ def _holds_part(setting: Any) -> bool:
 def _needs_object(value: Any) -> bool:
     """Return whether a value's state can only be loaded into an object of its kind, as a generator's."""
     return is_in_place(value) and not isinstance(value, torch.Tensor)
+
+
+def fingerprint_classes(parts: Mapping[str, Any]) -> dict[str, int]:
+    """Return a fingerprint of each class attribute of these parts, by a name such as "Rule.memory".
+
+    All copies of a part share its class attributes. A fingerprint changes when the attribute does.
+    """
+    fingerprints = {}
+    for part in parts.values():
+        for cls in type(part).__mro__:
+            for name, value in vars(cls).items():
+                if not (name.startswith("__") or callable(value) or hasattr(value, "__get__")):
+                    fingerprints[f"{cls.__name__}.{name}"] = take_fingerprint(value)
+    return fingerprints

@@ -34,7 +34,6 @@ from harness.problems.tokens.chunked_head import mark_head_
 from harness.state.building import run_elsewhere, unwatched
 from harness.state.parameters import trainable
 from harness.state.random_streams import forked_generators
-from harness.state.users_globals import isolate_globals
 
 
 @dataclass(frozen=True)
@@ -116,10 +115,7 @@ class CutModel:
         problem = open_nested_layers(problem, num_stages)
         self._problem = problem
         self._autocast = autocast
-        measured = None
-        if balance == "measured":
-            with isolate_globals():
-                measured = _measure_costs(problem, worker, samples, autocast)
+        measured = _measure_costs(problem, worker, samples, autocast) if balance == "measured" else None
         self._meta_model = None if problem.is_fake else MetaModel(problem, worker)  # leaves large weights on "meta"
         self.model = self._meta_model.model if self._meta_model else shapes_of(problem)
         with worker.clock.paused():

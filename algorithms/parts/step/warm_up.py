@@ -22,7 +22,6 @@ from harness.problems.base import Problem
 from harness.state.parameters import Slot
 from harness.state.parts import copy_part
 from harness.state.random_streams import forked_generators
-from harness.state.users_globals import isolate_globals
 from twinclock_imports.users_modules import is_ours
 lazy from algorithms.base import Algorithm
 
@@ -33,7 +32,7 @@ LONGEST_SIDE = 8  # of the stand-ins for a large model's parameters
 def warm_up_parts(algorithm: Algorithm, problem: Problem, device: torch.device, compute_dtype: str) -> None:
     """Run each part of the algorithm. A part that fails here, as for lack of memory, only stays cold."""
     layout = _lay_out(problem)
-    with forked_generators(), isolate_globals(), send_calls_to(EARLY), warnings.catch_warnings(action="ignore"):
+    with forked_generators(), send_calls_to(EARLY), warnings.catch_warnings(action="ignore"):
         for warm_up in list_warm_ups(algorithm, layout, getattr(torch, compute_dtype)):
             with suppress(Exception):  # a user's part may raise anything, and training reports what matters
                 warm_up(torch.randn(layout[-1].stop, dtype=getattr(torch, problem.dtype), device=device))

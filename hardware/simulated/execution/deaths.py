@@ -67,7 +67,5 @@ def look_at_the_end(execution: Execution, machine: Machine, workers: Sequence[Wo
         if has_servers:
             buffers = workers[0].state._runtime[MODELS].changed()
         last = Observation(execution.run_s, time.perf_counter(), samples, updates, model, buffers=buffers)
-        if execution.observations:
-            last = replace(last, global_values=execution.observations[-1].global_values)
         sent_bytes = workers[0]._observer.sent.read_bytes(member=None)  # of all ranks together
         execution.observations.append(replace(last, sent_bytes=sent_bytes))

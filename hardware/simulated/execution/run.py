@@ -21,14 +21,12 @@ from hardware.simulated.network.measured import MISSING_TESTS
 from hardware.simulated.network.nccl import Nccl
 from hardware.simulated.network.server_hosts import WithServers
 from harness.core.contract.monitor import Monitor
-from harness.core.measuring.measures import SHARED_STATE, so_far
+from harness.core.measuring.measures import so_far
 from harness.core.program.program import Program
 from harness.core.worker import Worker
 from harness.environment.cuda_switches import switched
 from harness.environment.default_group import replace_default_group
-from harness.errors import UserError
 from harness.inspection.eager import eager
-from harness.state.users_globals import RankGlobals
 
 
 def train(hardware: Description, program: Program, progress: Callable[[int], None], follower: Follower) -> Execution:
@@ -75,19 +73,11 @@ def run_program(
     """
     machine = simulation.machine
     workers: list[Worker] = []
-    rank_streams = program.rank_streams()
-    rank_globals = RankGlobals()
-
-    def begin_turn(rank: int) -> None:
-        """Give a rank its own random numbers, and its own global state in the user's code."""
-        rank_streams.switch(rank)
-        rank_globals.switch(rank)
 
     def run_rank(place: SimulatedPlace) -> None:
         if place.rank == 0:  # warm up once, uncharged; otherwise rank 0 alone would be billed for one-time work
             with machine.engine.uncharged(), replace_default_group(None):  # no other rank takes part
                 program.touch(place.device)
-            _refuse_shared_globals(rank_globals.list_shared())
         with follower.of_rank(place):
             workers.append(Worker(place, program))
             if hardware.start_s:
@@ -103,19 +93,9 @@ def run_program(
     follower.begin(simulation)
     machine.monitor = Monitor.of(progress)
     _configure_machine(hardware, program, machine)
-    machine.engine.before_turn = begin_turn
-    with eager(), kill_at(simulation, program.attempt), rank_globals.active():
+    with eager(), kill_at(simulation, program.attempt):
         simulation.run(run_rank, look, num_peers=machine.num_ranks - program.data.servers())
-    execution = _collect_execution(program, simulation, workers, begin_s)
-    if shared := rank_globals.list_shared():  # their changes have begun after the warm-up
-        execution.metrics[SHARED_STATE] = shared
-    return execution
-
-
-def _refuse_shared_globals(names: list[str]) -> None:
-    if names:
-        cause = f"training changes the global variable {names[0]}, which is too large to copy for each simulated rank"
-        raise UserError(f"{cause}: keep it in an attribute of your model, loss or dataset, or run on real hardware")
+    return _collect_execution(program, simulation, workers, begin_s)
 
 
 def _compute_values_on(values: RealValues, simulation: Simulation) -> None:
@@ -138,6 +118,7 @@ def _configure_machine(hardware: Description, program: Program, machine: Machine
     machine.speeds = lockstep.spread_speeds(program, machine.num_ranks, hardware.stragglers, hardware.slowdowns)
     machine.fabric.queue_pushes(lockstep.find_asynchronous_servers(program, machine.num_ranks))
     machine.fabric.has_timeouts = program.timetable is None  # a wait for an absent worker may take any time
+    machine.engine.before_turn = program.rank_streams().switch  # each rank has its own random numbers
     if hardware.compute.streams and isinstance(hardware.protocol, Nccl):
         machine.fabric.direct_pairs = program.preflight.direct_pairs
 

@@ -113,8 +113,8 @@ def record_training(
 
     executed = execute_run(setup, info.name, progress, curves, execute=execute)
     outcome = evaluate_run(executed, info)
-    if SHARED_STATE in executed.execution.metrics:
-        recorded.tape.spoil("its ranks share a global variable")
+    if SHARED_STATE in executed.execution.metrics:  # training has changed class attributes in the user's code
+        recorded.tape.spoil("its ranks share the state of a class")
     if outcome.weights is not None and not recorded.tape.why_spoiled:
         recorded.final_model = [join_snapshots(executed.live.last)[0]]  # one model from the workers' last snapshots
     return outcome, recorded

@@ -6,7 +6,6 @@ from dataclasses import dataclass, field
 import torch
 
 from harness.state.buffers import Buffers
-from harness.state.users_globals import GlobalValues
 
 
 @dataclass(frozen=True)
@@ -34,7 +33,6 @@ class Observation:
         shard_size: the member's number of samples, if the workers' statistics are pooled since their data differ. Of a
             model that all workers have in common, only rank 0 then reports the `parameters`.
         statistics: the buffers that can be pooled (harness/state/statistics.py); empty if no buffer has changed.
-        global_values: the small global variables of the user's code that the rank has changed.
     """
 
     time_s: float
@@ -56,7 +54,6 @@ class Observation:
     shared_probe: int | None = None
     shard_size: int | None = None
     statistics: Mapping[str, str] = field(default_factory=dict)
-    global_values: GlobalValues = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

@@ -39,7 +39,6 @@ from harness.state.lazy_tensors import make_lazy_, read_for_forward
 from harness.state.parameters import layout_of, trainable
 from harness.state.pieces import Piece
 from harness.state.random_streams import forked_generators
-from harness.state.users_globals import GlobalsScope, isolate_globals, read_global_values, use_global_values
 
 CPU = torch.device("cpu")
 Metrics = dict[str, float]
@@ -132,8 +131,7 @@ class WorkerEvaluator:
 
     @cached_property
     def _initial(self) -> OnMeta:  # the model on meta, which can compute the initial values of each parameter
-        with isolate_globals():
-            return on_meta(self._problem, self._seed, CPU)
+        return on_meta(self._problem, self._seed, CPU)
 
     @cached_property
     def _likes(self) -> dict[str, torch.Tensor]:
@@ -162,8 +160,7 @@ class WorkerEvaluator:
             is_trainable = name in self._likes  # a frozen parameter still has its initial values
             return (gathering.whole(name) if is_trainable else self._initial.initial(name)).to(device)
 
-        global_values = read_global_values()
-        with _hide_other_ranks(), GlobalsScope().active():
+        with _hide_other_ranks():
             model = on_meta(self._problem, self._seed, device).model
             replace_parameters_(model, lambda name, _: gathering.likes.get(name))  # their dtypes may have been widened
             # Saving caches the last read, since a file may store a parameter as several tensors, e.g. one per expert.
@@ -173,13 +170,7 @@ class WorkerEvaluator:
             if is_saved:  # discard changes that `eval` made to weights, such as loralib's merge of adapters
                 make_lazy_(model, device, source, postpones=True)
             load_buffers_(model, {name: buffer.to(device) for name, buffer in buffers.items()})
-            with (
-                torch.no_grad(),
-                torch.autocast(device.type, enabled=False),
-                eager(),
-                forked_generators(self._seed),
-                use_global_values(global_values),
-            ):
+            with torch.no_grad(), torch.autocast(device.type, enabled=False), eager(), forked_generators(self._seed):
                 yield model
 
 

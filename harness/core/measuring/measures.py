@@ -25,7 +25,7 @@ UNWEIGHTED = "run/unweighted_loss"  # the first `LOSS_WARNING`
 UNCHECKED_PLAN = "run/unchecked_plan"  # the first `PLAN_WARNING`
 UNEQUAL = "run/unequal_parameters"  # the parameters whose `CHECKSUMS` differ
 LOST_STATE = "run/lost_state"  # the state of users' parts that a resume could not restore
-SHARED_STATE = "run/shared_state"  # the global variables of a user's code that simulated ranks have shared
+SHARED_STATE = "run/shared_state"  # the class attributes of users' parts that training has changed
 
 
 @dataclass(frozen=True)

@@ -26,7 +26,6 @@ from harness.problems.single_samples import count_safe_samples
 from harness.problems.streams.part import Division
 from harness.sampling.policies import DataPolicy
 from harness.state.random_streams import RankStreams, forked_generators
-from harness.state.users_globals import isolate_globals
 lazy from algorithms.base import Algorithm
 
 
@@ -258,8 +257,8 @@ class Program:
         problem = self.problem
         is_split = self.algorithm.splits_model
         batch = problem._pick_first(max(samples, count_safe_samples(problem))).to(device)
-        # The warm-up must not advance generators or global variables, and its calls of wandb must not reach the run.
-        with forked_generators(), isolate_globals(), send_calls_to(EARLY), ignore_users_errors(problem):
+        # The warm-up must not advance the random generators, and its calls of wandb must not reach the run.
+        with forked_generators(), send_calls_to(EARLY), ignore_users_errors(problem):
             if is_split and problem.is_large:
                 load_data(problem, batch)
             elif is_split and device.type != "cpu":

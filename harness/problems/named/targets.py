@@ -3,7 +3,7 @@
 import inspect
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +17,6 @@ from harness.hidden_devices import explain_hidden_devices
 from harness.libraries import LIBRARIES
 from harness.signatures import read_signature
 from harness.state.seeded_imports import seed_import
-from harness.state.users_globals import outlast_dry_run
 from twinclock_imports.users_modules import NameClash
 
 Target = dict[str, Any] | str | None  # a mapping with `_target_` and arguments, or only the dotted name
@@ -37,8 +36,7 @@ def imported(target: Target, field: str) -> dict[str, Any]:
 
 def make(node: dict[str, Any], field: str) -> Any:
     """Call the class or function of a mapping with its arguments, which may have a `_target_` of their own."""
-    lasting = nullcontext() if field == "problem.model" else outlast_dry_run()  # each dry run has a model of its own
-    with lasting, reported(f"{field}={node['_target_']} cannot be made", "correct its arguments or its code"):
+    with reported(f"{field}={node['_target_']} cannot be made", "correct its arguments or its code"):
         return instantiate(node, _convert_="all")
 
 

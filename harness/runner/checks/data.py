@@ -12,7 +12,6 @@ from harness.runner.shard_sizes import BY_SIZE, averages_gradients, find_obstacl
 from harness.runner.users import note_numbers_of_users
 from harness.sampling.local_policies import LocalData
 from harness.sampling.splits import Split
-from harness.state.users_globals import change_initial_globals
 
 LONG_STEPS = 2.0  # a note says if weights make a worker's own steps longer by more than this factor
 
@@ -51,8 +50,7 @@ def check_data_servers(setup: Setup) -> list[str]:
 def load_data(setup: Setup) -> Findings:
     """Load the data, so that missing files are reported before anything starts."""
     problem = setup.problem.for_workers_on(setup.hardware.device_for_dry_runs())
-    with change_initial_globals():
-        _ = problem.num_samples  # this reads the data
+    _ = problem.num_samples  # this reads the data
     stamp_samples(problem)  # this is cached now, before other checks can change what a dataset returns
     return [replace(setup, problem=problem)]
 

@@ -207,7 +207,7 @@ class Live(Monitor):
             self.probes.keep(observation)
         if self._setup.hardware.clock_kind == "virtual":
             self._evaluate_at_once(observation)
-        return replace(observation, parameters=_NOTHING, part=None, buffers={}, global_values={})
+        return replace(observation, parameters=_NOTHING, part=None, buffers={})
 
     @override
     def add_note(self, note: Note) -> None:

@@ -5,7 +5,6 @@ computes its metrics. Large snapshots are mapped from files, so they are read in
 """
 
 import math
-from collections import ChainMap
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import replace
@@ -29,7 +28,6 @@ from harness.state.buffers import Buffers, joined_buffers, load_buffers_
 from harness.state.kept_attributes import KeptAttributes, list_owners
 from harness.state.parameters import flat_parameters, load_parameters_, trainable
 from harness.state.random_streams import forked_generators
-from harness.state.users_globals import GlobalsScope, use_global_values
 
 CPU = torch.device("cpu")
 CHUNK = 2**17  # how many elements of the snapshots are joined at a time
@@ -69,7 +67,6 @@ class Evaluator:
         self._seed = seed
         self._device = device
         self._cancellable = cancellable
-        self._globals = GlobalsScope()  # what the models' constructors and the metrics leave in global variables
         self.folder: Path | None = None
         self._built: dict[tuple[int, int], tuple[nn.Module, dict[str, torch.Tensor]]] = {}  # see `_get_model`
         self._begun: dict[tuple, Callable[[], dict[str, float]]] = {}  # the evaluations that `look_ahead` has begun
@@ -100,12 +97,12 @@ class Evaluator:
         if seen.metrics is not None:  # the workers have evaluated the model
             return dict(seen.metrics)
         with catch_logs(self.folder, None if seen.is_probe else seen.samples):
-            return self._evaluate(lambda problem: self._evaluate_snapshot(seen, problem))
+            return self._evaluate(lambda problem: self._evaluate_models(self.models(seen), problem))
 
     def test_final_model(self, seen: Observation) -> dict[str, float]:
         """Return the metrics of a snapshot on the whole test set."""
         with catch_logs():  # the last row has logged this model's pictures
-            return self._evaluate(lambda problem: self._evaluate_snapshot(seen, problem._copy_for_summary()))
+            return self._evaluate(lambda problem: self._evaluate_models(self.models(seen), problem._copy_for_summary()))
 
     def look_ahead(self, coming: Sequence[Point]) -> None:
         """Begin to evaluate the next point and those after it, if the problem can do that in one pass over its data."""
@@ -129,7 +126,7 @@ class Evaluator:
         def evaluate(problem: Problem) -> dict[str, float]:
             self._built.clear()
             models = [self._get_model(seed, seeds[:row].count(seed))[0] for row, seed in enumerate(seeds)]
-            with catch_logs(self.folder, 0), self._globals.active():
+            with catch_logs(self.folder, 0):
                 return self._evaluate_models(models, problem)
 
         values = self._evaluate(evaluate)
@@ -187,17 +184,10 @@ class Evaluator:
         Members of an ensemble may share a seed. Each then gets a module of its own, by its `copy_number`.
         """
         if (seed, copy_number) not in self._built:
-            with self._globals.active():
-                model = self._problem.build_model(self._device, seed)
-                model.eval()
+            model = self._problem.build_model(self._device, seed)
+            model.eval()
             self._built[seed, copy_number] = model, {name: buffer.clone() for name, buffer in model.named_buffers()}
         return self._built[seed, copy_number]
-
-    def _evaluate_snapshot(self, seen: Observation, problem: Problem) -> dict[str, float]:
-        with self._globals.active():
-            models = self.models(seen)
-            with use_global_values(seen.global_values):
-                return self._evaluate_models(models, problem)
 
     def _evaluate_models(self, models: Sequence[nn.Module], problem: Problem) -> dict[str, float]:
         """Return the metrics of a model or an ensemble. The random seed is fixed, so that the metrics repeat."""
@@ -312,10 +302,7 @@ def join_snapshots(point: Point) -> tuple[Observation, dict[str, float]]:
     alive = [snapshot for snapshot in point if not snapshot.has_died]
     snapshots = sorted(alive, key=lambda snapshot: snapshot.member or 0)  # `member` is the worker's rank
     parameters, spread = _combine_models(snapshots)
-    joined = replace(stamp_point(snapshots), parameters=parameters, buffers=_combine_buffers(snapshots))
-    # The lowest rank's values count, but only the last stage of a pipeline has those of the loss.
-    global_values = dict(ChainMap(*(dict(snapshot.global_values) for snapshot in snapshots)))
-    return replace(joined, global_values=global_values), spread
+    return replace(stamp_point(snapshots), parameters=parameters, buffers=_combine_buffers(snapshots)), spread
 
 
 def _join_shards(snapshots: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:

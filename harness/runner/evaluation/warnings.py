@@ -69,12 +69,12 @@ def _warn_about_met_target(target: Target, summary: Summary, rows: Sequence[Row]
 
 
 def _describe_shared_state(summary: Summary) -> Caveat | None:
-    """Return a warning if training has changed a large global variable, and the simulation has noticed it late."""
+    """Return a warning if training has changed a class attribute of a user's rule, compressor or schedule."""
     if SHARED_STATE not in summary:
         return None
     names = " and ".join(summary[SHARED_STATE])
-    cause = f"training has changed the global variable {names}, which simulated ranks have shared"
-    fix = "keep it in an attribute of your model, loss or dataset, or run on real hardware"
+    cause = f"training has changed the class attribute {names}, which the baselines and all ranks in one process share"
+    fix = "create it in __post_init__, or as a field with a default_factory"
     return Caveat("state", f"{cause}, so the result may be wrong", fix)
 
 

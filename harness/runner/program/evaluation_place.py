@@ -28,7 +28,6 @@ from harness.problems.on_meta import on_meta
 from harness.runner.settings import EvaluateOn
 from harness.runner.setup import Setup
 from harness.sampling.policies import DataPolicy
-from harness.state.users_globals import isolate_globals
 
 
 class EvaluationPlan(NamedTuple):
@@ -165,8 +164,7 @@ def _explain_not_on_workers(
 
 @cached_on_problem
 def _explain_unsupported_model(problem: Problem) -> str:
-    with isolate_globals():
-        model = on_meta(problem, 0, torch.device("cpu")).model
+    model = on_meta(problem, 0, torch.device("cpu")).model
     if any(isinstance(module, torch.jit.ScriptModule) for module in model.modules()):
         return "the model has TorchScript modules"
     return "" if set(map(type, model.parameters())) == {nn.Parameter} else "parameters are of a subclass of Tensor"

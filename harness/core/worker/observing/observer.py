@@ -30,7 +30,6 @@ from harness.core.worker.observing.shards import Observed, Part, local_values, v
 from harness.errors import Diverged
 from harness.state.building import changed_buffers
 from harness.state.evaluation_point import EvaluationPoint
-from harness.state.users_globals import read_global_values
 
 NO_PARAMETERS = torch.empty(0)  # created at import, since a simulated run would charge it as an operator
 
@@ -294,7 +293,6 @@ class Observer:
                 sent_bytes=sent_bytes,
                 shard_size=self.shard_size,
                 statistics=self._program.problem.traits.statistics if any(buffers.values()) else {},
-                global_values=read_global_values(),
             )
             # One report serves a milestone and a probe together. Probes that are left over get reports of their own.
             for milestone, probe in zip_longest(milestones, probes):

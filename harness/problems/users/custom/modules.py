@@ -21,7 +21,6 @@ from harness.problems.users.custom.casts import CASTS, Caster
 from harness.state.deferred.model import OnMeta, bytes_of, deferred
 from harness.state.deferred.recording import NotRecorded
 from harness.state.random_streams import forked_generators
-from harness.state.users_globals import keep_globals
 
 Pass = Callable[[nn.Module], Any]  # passes a batch through a model
 
@@ -46,7 +45,7 @@ def build_on_cpu(
     caster = caster or Caster(dtype)
     if loss and caster.is_undecided(model):  # find out on throw-away models which buffers can keep their dtype
         is_large = problem is not None and sum(map(bytes_of, model.parameters())) >= problem._large_bytes
-        with _disable_current_modes(), forked_generators(), keep_globals():
+        with _disable_current_modes(), forked_generators():
             has_run_on_cpu = not is_large and caster.decide(_instantiate_model(node, problem).cpu(), loss)
             has_other_device = problem is not None and problem._run_device != "cpu"
             # A large model is tried only on the run's device. One that has failed on the CPU may still work there.
@@ -55,7 +54,7 @@ def build_on_cpu(
     model = caster.cast_(model).cpu()
     if _is_lazy(model):
         model.eval()
-        with torch.enable_grad(), keep_globals():  # the forward pass may compute derivatives
+        with torch.enable_grad():  # the forward pass may compute derivatives
             forward(model)
     return model
 

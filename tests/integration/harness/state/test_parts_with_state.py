@@ -86,6 +86,15 @@ class Locked(Centred):
         self.lock = threading.Lock()
 
 
+class InClass(Centred):
+    counts = {"calls": 0}  # noqa: RUF012 - the mistake under test
+    limits = [1.0]  # noqa: RUF012
+
+    def combine(self, updates, weights):
+        self.counts["calls"] += 1
+        return super().combine(updates, weights)
+
+
 @dataclass(frozen=True)
 class Tabled(Schedule):
     decay: float
@@ -210,6 +219,11 @@ def test_a_part_starts_anew_if_the_resume_changes_its_settings(tmp_path):
     assert "algorithm.schedule.factors started anew" in warning
     same, changed = ((tmp_path / name / "model.safetensors").read_bytes() for name in ("same", "changed"))
     assert same != changed
+
+
+def test_a_run_warns_if_training_has_changed_a_class_attribute(tmp_path):
+    summary = outcome_of(compose(f"algorithm=all_reduce {choose('combining', InClass)}"), tmp_path).summary
+    assert summary["run/shared_state"] == ["InClass.counts"] and "__post_init__" in summary["run/warning"]
 
 
 def test_each_rank_has_its_own_copy_of_what_an_algorithm_makes_when_it_is_built():
