@@ -8,16 +8,15 @@ has changed. Comparisons tell versions apart by these stamps, and resumes find e
 | input SETTING | a file or folder that Twinclock reads for a setting | time stamps, and a hash of the content |
 | file | a module's file, or a file that the user's code opened | content of code, time stamps of data |
 | list | a folder that it listed | names and time stamps of the entries |
-| tree | a file, folder or pattern that a setting names | names and time stamps of all files in it |
-| samples KEY | a dataset of the problem whose settings have this hash | its length, and sums of some samples |
+| tree | a file, folder or pattern that is mentioned | names and time stamps of all files in it |
 | module | a top-level module that is not installed | the place where it is found |
-| variable | an environment variable whose name is a string in the code | a hash of its value |
+| variable | an environment variable that the code mentions | a hash of its value |
 
 Content decides for the files that were hashed whole, and time stamps for the others (`data_files/stamps.py`).
 
 In doubt a baseline is measured again, for example if one of its files changed during the run. So is one whose initial
-loss differs from the run's. Data on a server, or in a file that only native code opens and no setting names, are known
-only by that loss and by their samples (`runner/sample_stamps.py`). A problem's `data_version()` covers the rest.
+loss differs from the run's. A change goes unnoticed if it keeps that loss and lies on a server, or in a file that only
+native code opens and nothing mentions. A problem's `data_version()` covers such data.
 """
 
 import gzip
@@ -27,7 +26,6 @@ import re
 import sys
 import zlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import asdict, fields, is_dataclass
 from functools import cache
 from importlib.util import find_spec
@@ -50,15 +48,14 @@ from harness.data_files.stamps import (
 )
 from harness.environment.hidden import scrubbed, unscrubbed
 from harness.libraries import FOLDERS, LIBRARIES
-from harness.records.places import Places, find_named_paths, list_texts
+from harness.records.mentions import existing, texts_in, texts_in_source
+from harness.records.places import Places
 from harness.records.record import Record
 from harness.records.users_data import select_data_files
 from twinclock_imports import HOME
 
 FILE = "dependencies.json.gz"
-SAMPLES = "samples "
 _INPUT = "input "
-_QUOTED_WORD = re.compile(rb"""["'](\w+)["']""")
 _PROJECT = (  # Twinclock's own code, which is no dependency
     *(f"{Path(__file__).parents[2] / name}/" for name in (*reads.OWN, "hydra_plugins", "twinclock_imports")),
     os.path.join(HOME, "twinclock.py"),
@@ -73,24 +70,16 @@ class Dependencies:
         components: the run's problem, and its other components.
         runs_dir: the folder of results, which never counts as a dependency.
         inputs: the files that Twinclock reads for the run, each after the setting that names it.
-        samples: the stamps of what the problem's datasets return, by their entries.
     """
 
-    def __init__(
-        self,
-        components: Sequence[Any],
-        runs_dir: Path,
-        inputs: Sequence[tuple[str, Path]] = (),
-        samples: Mapping[str, str] | None = None,
-    ) -> None:
+    def __init__(self, components: Sequence[Any], runs_dir: Path, inputs: Sequence[tuple[str, Path]] = ()) -> None:
         self._components = components
-        self._samples = dict(samples or {})
         self._runs_dir = os.path.abspath(runs_dir)
         for module in _list_users_modules(components):
             reads.watch(module)
         self.has_user_code = has_user_code(components)
         self._first: dict[str, str] = {}  # the stamp that each "kind:name" had at its first use
-        self._input_trees = set()  # an input needs no second stamp as a path that a setting names
+        self._input_trees = set()  # an input needs no second stamp for being mentioned
         for setting, path in inputs:
             entry = f"{_INPUT}{setting}:{os.path.abspath(path)}"
             if self._is_dependency(entry):
@@ -119,7 +108,7 @@ class Dependencies:
         self._collect()
         opened = [entry.removeprefix("file:") for entry in self._first if entry.startswith("file:")]
         data_files = select_data_files(self._list_named_paths(), opened)
-        stamps = dict(self._samples)
+        stamps = {}
         for entry, first in self._first.items():
             kind, _, name = entry.partition(":")
             stamp = first
@@ -154,8 +143,6 @@ class Dependencies:
 
     def _differs(self, entry: str, then: str, places: Places | None) -> bool:
         """Return whether a dependency differs from its recorded stamp `then`, or has changed during this run."""
-        if entry.startswith(SAMPLES):
-            return self._samples.get(entry, then) != then
         kind, _, name = entry.partition(":")
         current = f"{kind}:{places.follow(name)}" if places and is_path(entry) else entry
         now = stamp_again(current, then, self._runs_dir)
@@ -170,19 +157,19 @@ class Dependencies:
         return has_changed(first, now) and has_changed(first, stamp_again(current, first, self._runs_dir))
 
     def _list_named_paths(self) -> set[str]:
-        return find_named_paths(list_texts(list(map(asdict, self._components))))
+        return set(existing(texts_in(list(map(asdict, self._components))), [Path()]))
 
     def _collect(self) -> None:
-        """Give a first stamp to each dependency that the run has used or named so far."""
-        named = {f"tree:{path}" for path in self._list_named_paths()}
+        """Give a first stamp to each dependency that the run has used or mentioned so far."""
+        mentioned = {f"tree:{path}" for path in self._list_named_paths()}
         if self.has_user_code:
             first_stamps = reads.first_stamps()
             python_files = [entry.partition(":")[2] for entry in first_stamps if entry.endswith(".py")]
             sources = list(filter(_is_loose, python_files))
             first_stamps = dict(_stamp_loaded_code()) | first_stamps
             self._first |= {entry: stamp for entry, stamp in first_stamps.items() if self._is_dependency(entry)}
-            named |= _list_variables(self._components, sources)
-        new = named - self._first.keys() - self._input_trees
+            mentioned |= set(_list_mentioned(self._components, sources))
+        new = mentioned - self._first.keys() - self._input_trees
         entries = filter(self._is_dependency, new)
         self._first |= {entry: add_digest(self._stamp(entry), entry, self._runs_dir) for entry in entries}
 
@@ -313,7 +300,7 @@ def _list_modules(component: Any) -> Iterator[str]:
     for value in (getattr(component, setting.name) for setting in fields(component)):
         if is_dataclass(value):
             yield from _list_modules(value)
-        for text in list_texts(value):
+        for text in texts_in(value):
             module, _, name = text.replace(":", ".").rpartition(".")
             if module in sys.modules and hasattr(sys.modules[module], name):
                 yield module
@@ -338,15 +325,19 @@ def _stamp_loaded_code() -> Iterator[tuple[str, str]]:
             yield from ((f"file:{file}", _loaded_stamp(file)), (f"module:{package}", _locate_module(package)))
 
 
-def _list_variables(components: Sequence[Any], sources: list[str]) -> set[str]:
-    """Return an entry for each environment variable that the user's code may read. One too many costs only time."""
+def _list_mentioned(components: Sequence[Any], sources: list[str]) -> Iterator[str]:
+    """Yield an entry for each path and environment variable that the components or the user's code mention."""
     users_modules = set(_list_users_modules(components))
-    words = set[str]()
+    settings = texts_in(list(map(asdict, components))) - {".", ".."}
+    paths = set(existing(texts_in(components) - {".", ".."}, [Path()]))
     for file in {*sources, *(file for name, file in _list_module_files() if name in users_modules)}:
-        with suppress(OSError):
-            words.update(map(bytes.decode, _QUOTED_WORD.findall(Path(file).read_bytes())))
-    names = [word for word in words - {"_"} if word in os.environ or re.fullmatch(r"[A-Z][A-Z\d_]+", word)]
-    return {f"variable:{name}" for name in names}
+        texts = texts_in_source(file)
+        variables = {text for text in texts if text in os.environ or re.fullmatch(r"[A-Z][A-Z\d_]+", text)}
+        yield from (f"variable:{name}" for name in variables)
+        values = {os.environ.get(name, "") for name in variables - {"HOME", "PWD", "TMPDIR"}}
+        folders = [Path(), Path(os.path.expanduser("~")), *Path(file).parents[:2]]
+        paths |= set(existing(texts | values | settings, folders))
+    yield from (f"tree:{path}" for path in paths)
 
 
 def _locate_module(module: str) -> str:

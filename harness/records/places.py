@@ -2,41 +2,21 @@
 
 import glob
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import islice
-from pathlib import Path, PurePath
+from pathlib import Path
 from typing import Any, Self
 
 import yaml
 
 from harness.environment.hidden import scrubbed, unscrubbed
 from harness.environment.working_directory import project_folder
+from harness.records.mentions import existing
 
 KEY = "places"
 MOST_FILES = 20  # the most files of each kind that a record lists
-_LONGEST = 1024  # the most characters in a path
-
-
-def list_texts(settings: object) -> Iterator[str]:
-    """Yield the strings and paths among the values of nested settings.
-
-    >>> list(list_texts({"root": Path("data"), "files": [("a.png", 0)]}))
-    ['data', 'a.png']
-    """
-    if isinstance(settings, str | PurePath):
-        yield str(settings)
-    elif isinstance(settings, dict | list | tuple):
-        for value in settings.values() if isinstance(settings, dict) else settings:
-            yield from list_texts(value)
-
-
-def find_named_paths(texts: Iterable[str], folder: str = ".") -> set[str]:
-    """Return the absolute paths of the texts that name or glob-match an existing file, relative to a folder."""
-    plausible = [text for text in texts if text.strip("/*") and len(text) < _LONGEST and text.isprintable()]
-    paths = {Path(os.path.abspath(os.path.join(folder, os.path.expanduser(text)))) for text in plausible}
-    return set(map(str, filter(_exists, paths)))
 
 
 def places_entry(folder: Path, option_folders: Sequence[Path], *mentioned: Iterable[str]) -> dict[str, Any]:
@@ -48,7 +28,7 @@ def places_entry(folder: Path, option_folders: Sequence[Path], *mentioned: Itera
         mentioned: groups of strings, some of which may name files that the run needs.
     """
     groups: list[Iterable[str]] = [map(str, options.absolute().glob("*/*.yaml")) for options in option_folders]
-    groups += [sorted(find_named_paths(texts)) for texts in mentioned]
+    groups += [sorted(existing(texts, [Path()])) for texts in mentioned]  # the files that these texts name
     files = {scrubbed(path) for group in groups for path in islice(group, MOST_FILES)}
     working = scrubbed(str(project_folder()))  # `scrubbed` hides the values of environment variables
     return {KEY: {"folder": scrubbed(os.path.abspath(folder)), "working": working, "files": sorted(files)}}
@@ -79,8 +59,7 @@ class Places:
                 paths = content[KEY]["folder"], content[KEY]["working"], *content[KEY]["files"]
             else:
                 runtime = yaml.safe_load((now / ".hydra/hydra.yaml").read_text("utf-8"))["hydra"]["runtime"]
-                named_paths = find_named_paths(content.get("arguments", ()), runtime["cwd"])
-                paths = runtime["output_dir"], runtime["cwd"], *named_paths
+                paths = runtime["output_dir"], runtime["cwd"], *existing(content.get("arguments", ()), [runtime["cwd"]])
             folder, working, *files = (Path(unscrubbed(path)) for path in paths)
             return cls(now, folder, working, files)
         except OSError, LookupError, TypeError, ValueError, yaml.YAMLError:

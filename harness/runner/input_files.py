@@ -13,11 +13,8 @@ from typing import Any
 from harness.core.contract import interleaving
 from harness.data_files.datasets import locate
 from harness.environment.hidden import scrubbed
-from harness.records.canonical import digest
 from harness.records.changed_files import ChangedFile
-from harness.records.dependencies import SAMPLES, Dependencies
-from harness.runner.identity import describe_problem
-from harness.runner.sample_stamps import stamp_samples
+from harness.records.dependencies import Dependencies
 from harness.runner.setup import Setup
 from harness.settings.folders import shown
 from harness.state.weights import files_of
@@ -37,11 +34,7 @@ def collect_dependencies(setup: Setup) -> Dependencies:
     inputs = list(_list_files_of_settings(setup))
     for group, component in components.items():
         inputs += _list_files_of_component(component, group)
-    samples = {}
-    for name, stamp in stamp_samples(setup.problem).items():
-        # Other settings give other samples without any edit, as if the data depend on the seed of the run.
-        samples[f"{SAMPLES}{digest(describe_problem(setup))}:{name}"] = stamp
-    return Dependencies(list(components.values()), Path(setup.settings.runs_dir), inputs, samples)
+    return Dependencies(list(components.values()), Path(setup.settings.runs_dir), inputs)
 
 
 def name_files(files: Iterable[ChangedFile]) -> str:

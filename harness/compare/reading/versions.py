@@ -6,8 +6,8 @@ versions.
 
 An input belongs to the group of the setting that names it. Any other file belongs to the algorithm if only the settings
 of the algorithm, the hardware or the faults name it, or if it is code and the problem is built in. In doubt it belongs
-to the problem, whose versions get separate tables. Hashes are compared between all runs. Time stamps, and the stamps of
-what a dataset returns, are compared only between runs on the same host.
+to the problem, whose versions get separate tables. Hashes are compared between all runs, and time stamps only between
+runs on the same host.
 
 A data file that is saved again with the same content is no edit. Only time stamps show an edit of data in more than
 100 files, or of a cache or another input that is written during the run. After such an edit, a resumed run only prints
@@ -24,7 +24,7 @@ from harness.compare.reading.run import ComparedRun
 from harness.compare.reading.settings import MEASURED_VERSION, TRACE_VERSION, VERSIONS
 from harness.data_files.stamps import UNKNOWN, file_stamp, get_content, has_changed, has_whole_content, select_content
 from harness.records import mixed_loss, stream_loss
-from harness.records.dependencies import SAMPLES, get_setting, is_code, is_path, read_stamps
+from harness.records.dependencies import get_setting, is_code, is_path, read_stamps
 from harness.records.places import Places
 
 ALGORITHM_CODE = "algorithm.code_version"
@@ -137,8 +137,7 @@ def _find_versions(history: Mapping[int, Stamps]) -> tuple[list[_Version], set[_
 
 
 def _name_files(files: set[_File]) -> list[str]:
-    """Return the names of files. An input is named as it was typed, and a dataset only if no file explains its edit."""
-    files = {file for file in files if not file.kind.startswith(SAMPLES)} or files
+    """Return the names of files. An input is named as it was typed, and not by its absolute path as well."""
     typed = tuple(f"/{PurePosixPath(file.name)}" for file in files if file.kind == "content")
     return sorted({file.name for file in files if file.kind == "content" or not file.name.endswith(typed)})
 
@@ -168,7 +167,6 @@ def _sort_stamps(run: ComparedRun, methods_modules: set[str]) -> dict[str, Stamp
     if recorded:
         _add_code_stamps(by_setting, run, recorded, methods_modules)
         _add_data_stamps(by_setting, run, recorded)
-        _add_sample_stamps(by_setting, run, recorded)
     return by_setting
 
 
@@ -210,7 +208,7 @@ def _add_data_stamps(by_setting: dict[str, Stamps], run: ComparedRun, recorded: 
             continue
         name = path.rpartition("/")[2]
         is_method = name in method_settings and name not in problem_settings
-        # Stored runs also list folders that their code mentions and that are no data, such as one for its figures.
+        # Code also mentions folders that are no data, such as one for its figures.
         is_plain_folder = kind == "tree" and "." not in name
         if not is_plain_folder or is_method or name in problem_settings:
             stamps = by_setting[ALGORITHM_CODE if is_method else PROBLEM_DATA]
@@ -220,16 +218,6 @@ def _add_data_stamps(by_setting: dict[str, Stamps], run: ComparedRun, recorded: 
                 working = working or Places.of(run.directory, run.manifest).working
                 if Path(path).is_relative_to(working):  # a copy of the project has the file under the same name
                     stamps[_File("content", "", str(Path(path).relative_to(working)))] = {select_content(stamp)}
-
-
-def _add_sample_stamps(by_setting: dict[str, Stamps], run: ComparedRun, recorded: Mapping[str, str]) -> None:
-    """Add the stamps of what the datasets return. They show an edit of the data only if the code is the same."""
-    problem_code = _select_files(filter(is_code, recorded), _list_module_files(run, "problem"))
-    scope = str([run.manifest.get("host", {}).get("name"), *sorted(recorded[entry] for entry in problem_code)])
-    for entry, stamp in recorded.items():
-        if entry.startswith(SAMPLES):
-            kind, _, name = entry.partition(":")
-            by_setting[PROBLEM_DATA][_File(kind, scope, name)] = {stamp}
 
 
 def _may_be_imported(entry: str, sources: Iterable[str], recorded: Mapping[str, str]) -> bool:

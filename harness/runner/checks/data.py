@@ -5,8 +5,8 @@ from dataclasses import replace
 from harness.errors import UserError
 from harness.problems.sample_sketch import keep_sketch
 from harness.runner.checks import Findings
+from harness.runner.data_turns import find_half_written_file, warn_about_unfinished_files
 from harness.runner.program.stream_division import is_divided
-from harness.runner.sample_stamps import stamp_samples
 from harness.runner.setup import Setup
 from harness.runner.shard_sizes import BY_SIZE, averages_gradients, find_obstacle, list_shard_sizes
 from harness.runner.users import note_numbers_of_users
@@ -51,7 +51,6 @@ def load_data(setup: Setup) -> Findings:
     """Load the data, so that missing files are reported before anything starts."""
     problem = setup.problem.for_workers_on(setup.hardware.device_for_dry_runs())
     _ = problem.num_samples  # this reads the data
-    stamp_samples(problem)  # this is cached now, before other checks can change what a dataset returns
     return [replace(setup, problem=problem)]
 
 
@@ -99,5 +98,8 @@ def list_partition_notes(setup: Setup) -> list[str]:
 
 
 def list_problem_notes(setup: Setup) -> list[str]:
-    """Return the problem's own warnings."""
-    return setup.problem.notices()
+    """Refuse a half-written data file. Return the problem's own warnings, and those about files that may be such."""
+    notices = setup.problem.notices()  # this may read further files
+    if error := find_half_written_file(setup):
+        raise error
+    return [*notices, *warn_about_unfinished_files(setup)]

@@ -22,7 +22,8 @@ from harness.records.changed_files import ChangedFile, FileChanges
 from harness.records.class_defaults import TAGGED, list_option_overrides
 from harness.records.jobs import AUTO, Command, jobs_of
 from harness.records.masking import mask_settings
-from harness.records.places import MOST_FILES, Places, list_texts, places_entry
+from harness.records.mentions import texts_in
+from harness.records.places import MOST_FILES, Places, places_entry
 from harness.records.record import Record, has_run
 from harness.runner.resume.command import NAMING, describe_command, drop_resume, list_users_folders
 from harness.runner.resume.stored_settings import has_setting, list_derived_settings
@@ -204,7 +205,7 @@ def describe_resumable(setup: Setup, config: Mapping[str, Any], directory: Path,
     """
     opened = (entry.partition(":")[2] for entry in reads.first_stamps())  # each entry is "kind:name"
     users_files = islice((path for path in opened if not path.startswith(LIBRARIES)), MOST_FILES)
-    settings = list_texts({key: config.get(key) for key in ("problem", "algorithm", "weights")})
+    settings = texts_in({key: config.get(key) for key in ("problem", "algorithm", "weights")})
     places = places_entry(directory, list_users_folders(setup.invocation), settings, users_files)
     entries = {"arguments": drop_resume(setup.invocation.arguments), "code": users_code.hashes(earlier)} | places
     if setup.taken_from is not None:

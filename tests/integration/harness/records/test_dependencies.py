@@ -17,11 +17,13 @@ from pathlib import Path
 import torch
 from parts.scale import SCALE
 
-def far(name):
-    return Path(__file__).parents[1] / "far" / name
+def far(name):  # no literal and no attribute has this path
+    return Path(__file__).parents[1] / "RAF".lower()[::-1] / name
 
 class Samples:
     def __init__(self, folder):
+        self.held = far("held.bin")
+        self.x = torch.from_file(str(Path(__file__).parent / f"native_{0}.bin"), size=1)
         self.names = os.listdir(far("listed")), os.environ.get("STUDY_NOISE")
     def __len__(self):
         return 16
@@ -41,7 +43,7 @@ loss: torch.nn.CrossEntropyLoss
 minibatch_size: 2
 """
 CODE_FILES = ["study/own_samples.py", "study/parts/scale.py", "far/late.py"]
-DATA_FILES = ["far/opened.txt", "far/listed/a", "named/deep/b"]
+DATA_FILES = ["study/native_0.bin", "far/held.bin", "far/opened.txt", "far/listed/a", "named/deep/b"]
 
 
 @pytest.fixture
