@@ -30,7 +30,7 @@ _KEYS = "(?:api|access|secret|private|account|auth|license|encryption|subscripti
 _TOKENS = "(?:access|auth|api|bearer|refresh|session|security|secret|hf|huggingface|hub|github|gitlab|wandb|bot)_token"
 _SECRET_KEY = re.compile(  # any value of these keys is a secret
     r"(?:.*_)?(?:password|passwd|pwd|db_pass|passphrase|secret|apikey|(?:access|auth|api)token|authorization"
-    rf"|{_KEYS}s?)"
+    rf"|{_KEYS}|(?:api|access|secret)_keys)"
 )
 _LOGIN_KEY = re.compile(rf"token|(?:.*_)?(?:auth|credentials?|{_TOKENS}s?)")  # these are secrets, unless harmless
 _HARMLESS = re.compile(r"[A-Za-z]{1,8}|\W+|<.*>|\[.*\]|.*\.(?:json|ya?ml)")  # such as cls, |, <s>, [MASK] or a file
@@ -39,11 +39,16 @@ _RANDOM = re.compile(  # a long word, or a UUID
     r"(?=[a-z]{0,19}[A-Z\d])[A-Za-z\d]{20}|[\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}"
 )
 _PASS_KEY = re.compile(r"(?:.*_)?pass")  # it may be `forward_pass`, so only a value with a digit is a secret
-# Only a value like a credential is a secret under another `*_token`, or under a key such as `hf_token_read`.
+# Under another `*_token`, or a key such as `hf_token_read`, a value is a secret unless it is plainly a text or a path.
 _SIMILAR_KEY = re.compile(rf".*_token|(?:.*_)?(?:(?:password|{_KEYS}|{_TOKENS})_\w+|passwords|secrets)")
-_SPECIAL_TOKEN = re.compile(r"(?:.*_)?(?:bos|eos|unk|sep|pad|cls|mask)_token")  # the special tokens of any tokenizer
-_CREDENTIAL = re.compile(r"(?=.*\d)\S{6,}|\S{16,}|hf_\w+")  # it has no spaces, and has a digit or is long
-_TEXT_OR_PATH = re.compile(r"[a-z_]+_\d{1,2}|\S*:|[/.~].*|.*\.[a-z]{2,4}")  # such as extra_id_0, Step1: or keys.txt
+_OF_TOKENIZERS = re.compile(  # a key such as `pad_token`, which names a piece of text
+    r"(?:.*_)?(?:pad|padding|bos|eos|sos|eot|eod|unk|unknown|oov|sep|separator|cls|class|mask|blank|start|begin|end"
+    r"|stop|special|image|video|audio|first|last|next|prefix|suffix|prompt|pooling|placeholder|null|space|newline|per)"
+    r"_(?:.*_)?token"
+)
+_TEXT_OR_PATH = re.compile(  # such as assistant, The answer is, extra_id_0, Step1: or keys.txt
+    r"[a-z]{1,10}|(?:[A-Za-z][a-z]* )+[a-z]+|[a-z_]+_\d{1,2}|.*: ?|[/.~].*|.*\.(?:txt|env|pem|toml|cfg|ini)"
+)
 _KNOWN_FORM = re.compile(  # the tokens of some services are secrets under any key, and within any text
     r"(?<![\w-])(?:hf_[A-Za-z\d]{30,}|gh[opsru]_\w{30,}|github_pat_\w{30,}|glpat-[\w-]{20,}|wandb_v1_\w{30,}"
     r"|sk-(?:proj-|ant-|(?=[A-Za-z\d]{30}))[\w-]{20,}|xox[abprs]-[\w-]{20,}|A[KS]IA[A-Z\d]{16}\b|AIza[\w-]{35}"
@@ -77,7 +82,7 @@ def is_secret(key: str, value: str) -> bool:
             return bool(_SECRET_KEY.fullmatch(name)) or not _HARMLESS.fullmatch(value)
         case "similar":
             is_text = _HARMLESS.fullmatch(value) or _TEXT_OR_PATH.fullmatch(value)
-            return bool(_RANDOM.search(value) or (_CREDENTIAL.fullmatch(value) and not is_text))
+            return bool(_RANDOM.search(value) or not is_text)
         case "ambiguous":
             return any(map(str.isdigit, value)) if _PASS_KEY.fullmatch(name) else bool(_RANDOM.search(value))
     return False
@@ -89,7 +94,7 @@ def classify_key(key: str) -> Literal["listed", "similar", "ambiguous", "plain"]
     name = _spell_name(key)
     if _SECRET_KEY.fullmatch(name) or _LOGIN_KEY.fullmatch(name):
         return "listed"
-    if _SIMILAR_KEY.fullmatch(name) and not _SPECIAL_TOKEN.fullmatch(name):
+    if _SIMILAR_KEY.fullmatch(name) and not _OF_TOKENIZERS.fullmatch(name):
         return "similar"
     return "ambiguous" if _OTHER_KEY.fullmatch(name) or _PASS_KEY.fullmatch(name) else "plain"
 

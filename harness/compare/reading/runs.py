@@ -23,7 +23,6 @@ from harness.records.canonical import digest
 from harness.records.class_defaults import complete_settings
 from harness.records.masking import mask_settings
 from harness.records.metrics import AT_TARGET, retarget
-from harness.records.migrations.manifests import may_hide_words
 from harness.records.record import Record
 from harness.runner.found_rates import SEARCHED
 from harness.settings.folders import SWEEP_FILE, TUNING_FILE
@@ -83,7 +82,7 @@ def normalize_run(run: ComparedRun) -> ComparedRun:
     """Return a run with all sections at the top of its configuration, no secrets, and any target that it has taken."""
     config = {**run.config.get("settings", {}), **run.config}  # a baseline nests its budget, target and so on
     for group in config.keys() & {"problem", "timed_as", "algorithm", "data", "hardware"}:
-        config[group] = mask_settings(config[group], group, may_hide_words(run.manifest))
+        config[group] = mask_settings(config[group], group)
     if run.target.level is not None and "target" in config and read_target(config).level is None:
         config["target"] = config["target"] | {"value": run.target.level}
         run = replace(run, has_searched_target=SEARCHED in run.manifest)

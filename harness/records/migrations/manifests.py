@@ -4,7 +4,7 @@ A new setting needs no step. A run that lacks it gets the default of its class (
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -82,11 +82,6 @@ def read_old_ways(manifest: Manifest, checkpoint_format: int | None) -> OldWays:
         keeps_wrappers=manifest.get("model_names") == "wrapped",
         takes_first_scalar=manifest.get("loss_choice") == "first",
     )
-
-
-def may_hide_words(manifest: Mapping[str, Any]) -> bool:
-    """Return whether a run may have taken a setting such as `answer_token` for a secret, whatever its value."""
-    return read_release(manifest) <= (0, 26)
 
 
 def _get_sections(manifest: Manifest) -> dict[str, Any]:

@@ -20,7 +20,8 @@ def list_forms(key, value):
     ("key", "text", "values", "is_same"),
     [
         ("token", "{}", TOKENS, True),
-        ("kaggle_token", "{}", TOKENS, True),
+        ("hf_token", "{}", TOKENS, True),
+        ("style_token", "{}", ("sketch01", "sketch02"), False),
         ("path", "https://me:{}@host.invalid/a.csv", TOKENS, True),
         ("path", "https://host.invalid/a.csv?access_token={}", TOKENS, True),
         ("path", "https://me:made-up@host.invalid/{}.csv", ("a", "b"), False),
@@ -42,6 +43,8 @@ def test_only_a_secret_is_left_out(key, text, values, is_same):
         ("path", "https://me:${oc.env:MINE}@host.invalid", True),
         ("path", "https://me:${oc.env:MINE}@${oc.env:HOST}", False),
         ("answer_token", "${oc.env:WORD}", False),
+        ("path", "${oc.env:PWD}/data", False),
+        ("path", "http://host.invalid:${oc.env:PORT}", False),
     ],
 )
 def test_a_recorded_value_from_the_environment_counts_unless_it_is_a_secret(key, text, is_same):
@@ -51,4 +54,4 @@ def test_a_recorded_value_from_the_environment_counts_unless_it_is_a_secret(key,
 
 def test_stored_runs_that_differ_in_a_hidden_word_stay_apart():
     recorded = [write_placeholder(refer_to(word), word) for word in ("Answer:", "Result:")]
-    assert mask_settings(recorded, "answer_token", may_hide_words=True) == recorded
+    assert mask_settings(recorded, "answer_token") == recorded

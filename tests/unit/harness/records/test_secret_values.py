@@ -61,7 +61,13 @@ def test_counts_tokens_of_tokenizers_and_plain_addresses_are_no_secrets():
     overrides += ["a.path=https://${oc.env:USER}:${oc.env:MINE}@host.invalid", "a.token=null", "a.token=[", "~a.token"]
     overrides += ["a.answer_token=Answer:", "a.answer_token='The answer is'", "a.sentinel_token=extra_id_0"]
     overrides += ["a.pad_token=madeupword0000", "a.role_token=assistant", "a.api_key_file=keys2024.txt", "a.b=hf_bert"]
+    overrides += ["a.placeholder_token=style01", "a.image_token=image_placeholder", "a.private_keys=[age,income]"]
     assert hide_arguments(overrides) == overrides
+
+
+@pytest.mark.parametrize("value", ["QwErTyUiOpAsDf", "'Token made1up2value3'", "pk.made1up2.wxyz"])
+def test_the_token_of_an_unknown_service_is_hidden(value):
+    assert secret_values.PREFIX in hide_arguments([f"a.service_token={value}"])[0]
 
 
 def test_a_word_that_an_earlier_release_has_hidden_is_found_again():
