@@ -70,7 +70,7 @@ def read(problem: Table, files: Sequence[Path]) -> TableRows:
         examples = listed(list(dict.fromkeys(table.cells[label][:1000].tolist()))[:3])
         choices.append(f"column {label}")
         notices.append(f"problem.label={problem.label} is the column {label}, with values such as {examples:.60}")
-    has_declared_classes = label in categorical or (problem.task == "classification" and label not in numbers)
+    has_declared_classes = label in categorical
     return TableRows(columns, columns.pop(label), [table, *tests], categorical, has_declared_classes, notices, choices)
 
 

@@ -81,15 +81,14 @@ def test_every_file_format_gives_the_same_rows(table, form):
     assert problem.notices()[-1].partition(";")[0] == "rows without a label are left out: 1 of 4"
 
 
-@pytest.mark.parametrize("declaration", [{"categorical": ["kind"]}, {"task": "classification"}], ids=str)
 @pytest.mark.parametrize("form", ["to_csv", "to_json", "to_parquet"])
-def test_a_declared_class_is_not_missing_because_of_its_spelling(table, form, declaration):
+def test_a_declared_class_is_not_missing_because_of_its_spelling(table, form):
     classes = ["EU", "NA", "None", "null", "nan", "N/A", "?"]
     frame = pd.DataFrame({"x": [0.5 + row for row in range(8)], "kind": [*classes, None]})
     content = frame.to_json(orient="records", lines=True) if form == "to_json" else getattr(frame, form)()
-    problem = table(content, **declaration)
+    problem = table(content, categorical=["kind"])
     assert problem.train[1].tolist() == [sorted(classes).index(name) for name in classes]
-    as_stored = table(content, **declaration, na_is_missing=True)
+    as_stored = table(content, categorical=["kind"], na_is_missing=True)
     assert as_stored.num_samples == 2 and as_stored.data_version() != problem.data_version()
     assert "na_is_missing" not in problem._inert_settings
 
@@ -98,7 +97,7 @@ def test_an_undeclared_label_na_is_missing_and_the_note_names_the_setting(table)
     problem = table("x,kind\n1.5,EU\n2.5,NA\n3.5,AF\n")
     assert problem.num_samples == 2 and "'NA' is a class, add kind to problem.categorical" in problem.notices()[-1]
     assert "na_is_missing" in problem._inert_settings
-    assert table("x,kind\n1.5,0\n2.5,NA\n3.5,1\n", task="classification").num_samples == 2
+    assert table("x,kind\n1.5,no\n2.5,?\n3.5,yes\n", task="classification").num_samples == 2
 
 
 def test_the_test_file_uses_the_decimal_separator_of_the_training_file(table, tmp_path):
