@@ -46,6 +46,7 @@ class Traits:
         revisited: the parameters that get several gradients in a pass, as shared ones do in reentrant checkpoints.
         statistics: the buffers that can be pooled, such as BatchNorm's; see `StatisticNames`.
         changed_buffers: the floating-point buffers and frozen parameters that the pass has changed.
+        idle_buffers: the floating-point buffers of the `state_dict` that the pass has not changed.
     """
 
     shapes: Mapping[str, torch.Size] = field(default_factory=dict)
@@ -66,6 +67,7 @@ class Traits:
     revisited: tuple[str, ...] = ()
     statistics: Mapping[str, str] = field(default_factory=dict)
     changed_buffers: tuple[str, ...] = ()
+    idle_buffers: tuple[str, ...] = ()
 
     def refuse_constraints(self, loser: str) -> None:
         """Refuse a forward pass that writes to a parameter. `loser` names the algorithm, which would lose the write."""
@@ -128,6 +130,7 @@ def find_traits(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
         sampled_gradients = backward_without_memory(model, [loss_value])
     changed = {*buffers.copies(), *frozen_writes.written, *frozen_writes.replaced(frozen)}  # buffers and frozen weights
     untrained = [*model.named_buffers(), *frozen.items()]
+    saved_buffers = _list_saved_buffers(model)
     sync_layers = {name: module for name, module in model.named_modules() if isinstance(module, nn.SyncBatchNorm)}
     return Traits(
         shapes={name: parameter.shape for name, parameter in parameters.items()},
@@ -148,7 +151,19 @@ def find_traits(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
         revisited=tuple(name for name in parameters if visits[name] > 1),
         statistics=find_statistics(model),
         changed_buffers=tuple(name for name, tensor in untrained if name in changed and tensor.is_floating_point()),
+        idle_buffers=tuple(name for name in saved_buffers if name not in changed),
     )
+
+
+def _list_saved_buffers(model: nn.Module) -> list[str]:
+    """Return the names of the floating-point buffers that are persistent. The others are usually caches."""
+    names = []
+    for path, module in model.named_modules():
+        caches = getattr(module, "_non_persistent_buffers_set", ())  # TorchScript has no such set
+        for name, buffer in module.named_buffers(path, recurse=False):
+            if buffer.is_floating_point() and name.rpartition(".")[2] not in caches:
+                names.append(name)
+    return names
 
 
 @contextmanager

@@ -103,6 +103,8 @@ class Program:
         round_limit: the limit that ends a run of rounds, in place of `budget_samples`; None if the samples end it.
         timetable: when each worker is present; None if all always are.
         pools_statistics: whether the model has running statistics, and the workers see different data for them.
+        constant_buffers: the buffers that must not change, since the workers' data differ and nobody has said whether
+            to pool them.
     """
 
     algorithm: "Algorithm"  # noqa: UP037  # without quotes, the field would resolve the lazy import
@@ -134,6 +136,7 @@ class Program:
     timetable: Attendance | None = field(default=None, kw_only=True, compare=False)
     tests_final_model: bool = False
     pools_statistics: bool = field(default=False, kw_only=True)
+    constant_buffers: frozenset[str] = field(default=frozenset(), kw_only=True)
 
     def count_samples_left(self, samples: int, rounds: int) -> int:
         """Return what is left of the budget after these samples and rounds; 0 if no further round may begin."""

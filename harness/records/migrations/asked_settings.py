@@ -9,6 +9,7 @@ ASKED_SETTINGS = (
     "problem.loss_output",
     "problem.test_collate_fn",
     "problem.counting",
+    "data.weights",
 )
 
 

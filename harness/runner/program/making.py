@@ -33,7 +33,7 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
     replay = read_replay(setup)
     parts = setup.algorithm, setup.problem, setup.data
     program = Program(*parts, settings.seed, samples, milestones, replay, setup.preflight, loader=settings.loader)
-    program = replace(program, pools_statistics=_must_pool_statistics(setup))
+    program = replace(program, pools_statistics=_must_pool_statistics(setup), constant_buffers=_find_unstated(setup))
     # Workers that report their own models or shards do so after whole steps, so a step needs one evaluation at most.
     if (program.observes_own or program.pools_statistics) and setup.algorithm.synchronous:
         milestones = _keep_last_of_each_step(milestones, setup.step_samples)
@@ -62,6 +62,14 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
 def _must_pool_statistics(setup: Setup) -> bool:
     """Return whether the model has running statistics, for which the workers' data may differ in distribution."""
     return may_data_differ(setup) and bool(setup.problem.traits.statistics)
+
+
+def _find_unstated(setup: Setup) -> frozenset[str]:
+    """Return the buffers that `check_buffers` would have asked about, if the dry run had changed them."""
+    problem = setup.problem
+    if not (may_data_differ(setup) and problem.runs_user_code and problem.pooled_buffers is None):
+        return frozenset()
+    return frozenset(problem.traits.idle_buffers).difference(problem.traits.statistics)
 
 
 def may_data_differ(setup: Setup) -> bool:

@@ -27,7 +27,7 @@ from harness.core.worker.observing.finite_check import FiniteCheck
 from harness.core.worker.observing.points import Points
 from harness.core.worker.observing.sent_bytes import SentBytes, build_note_sender
 from harness.core.worker.observing.shards import Observed, Part, local_values, values_and_part
-from harness.errors import Diverged
+from harness.errors import Diverged, UserError
 from harness.state.building import changed_buffers
 from harness.state.evaluation_point import EvaluationPoint
 
@@ -279,6 +279,8 @@ class Observer:
             sent_bytes = self.sent.read_bytes(member)
             parameters, part = (NO_PARAMETERS, None) if self._has_only_statistics else self._copy_parameters()
             buffers = changed_buffers()
+            for of_model in buffers.values():
+                _refuse_late_buffers(self._program.constant_buffers.intersection(of_model))
             snapshot = Observation(
                 time_s,
                 host_s,
@@ -314,3 +316,10 @@ class Observer:
     def _require_finite(self, values: torch.Tensor) -> None:
         if not (values.sum().isfinite() or values.isfinite().all()):  # try the sum first, since it needs no memory
             raise Diverged(f"the model is nan or infinite after {self.samples} samples: lower algorithm.learning_rate")
+
+
+def _refuse_late_buffers(names: frozenset[str]) -> None:
+    if names:
+        cause = f"the workers' data differ, and training has begun to change the buffer {min(names)}"
+        pool = "list those to average, as in '++problem.pooled_buffers=[NAME,[MEAN,VARIANCE]]'"
+        raise UserError(f"{cause}: {pool}, or set '++problem.pooled_buffers=[]' to take those of one worker")

@@ -210,6 +210,26 @@ def test_a_list_is_refused_where_it_would_pool_nothing(overrides):
         check(f"{overrides} problem.pooled_buffers=[mu]", "build_own_model")
 
 
+class LateCentre(nn.Linear):
+    def __init__(self):
+        super().__init__(1, 1)
+        self.register_buffer("centre", torch.zeros(1))
+        self.register_buffer("steps", torch.tensor(0))
+
+    def forward(self, inputs):
+        self.steps += self.training
+        if self.training and self.steps % 10 == 0:
+            self.centre.copy_(inputs.mean(0))
+        return super().forward(inputs - self.centre)
+
+
+def test_a_buffer_that_changes_only_in_later_steps_is_asked_about_then(tmp_path):
+    failure = outcome_of(check("algorithm=all_reduce", "LateCentre"), tmp_path / "unasked").failure
+    assert "change the buffer centre" in str(failure) and "problem.pooled_buffers" in str(failure)
+    weights = train(tmp_path / "listed", "algorithm=all_reduce problem.pooled_buffers=[centre]", "LateCentre")
+    assert float(weights["centre"]) == pytest.approx(torch.cat([sample[0] for sample in build_dataset()]).mean().item())
+
+
 def test_an_empty_list_takes_the_buffers_of_one_worker(tmp_path):
     weights = train(tmp_path, "algorithm=all_reduce ++problem.pooled_buffers=[]", "build_own_model")
     assert float(weights["0.mu"]) == pytest.approx(CENTRES[0] + 0.5, abs=CLOSE["atol"])
