@@ -117,7 +117,8 @@ class DryRuns:
         self._model = model
         self._parameters = trainable(model)
         for module in model.modules():
-            if isinstance(module, _BatchNorm):
+            script_class = getattr(module, "original_name", "")  # TorchScript keeps only the name of a module's class
+            if isinstance(module, _BatchNorm) or script_class.startswith("BatchNorm"):
                 module.eval()
         parameter = next(iter(self._parameters.values()))
         self._dtype = parameter.dtype

@@ -30,7 +30,7 @@ type PassResult = dict[str, torch.Tensor]  # some elements of each gradient, and
 def check_global_variables(setup: Setup) -> list[str]:
     """Refuse a problem whose loss or gradients depend on a global variable that others in the process change too."""
     is_simulated = isinstance(setup.hardware, Simulated)
-    if not (is_simulated or setup.hardware.joins_world) or not setup.problem.runs_user_code or setup.problem.is_fake:
+    if not (is_simulated or setup.hardware.joins_world) or not setup.problem.runs_user_code:
         return []
     algorithm = setup.algorithm
     turns_end_in_pass = (

@@ -14,6 +14,7 @@ from harness.runner.checks import (
     algorithm,
     budget,
     checkpoints,
+    global_state,
     hardware,
     model,
     order,
@@ -176,6 +177,7 @@ _REPLACEMENTS: dict[Check, list[Check]] = {
     absences.check_absences: [refuse_absences],
     streams.check_division: [],
     model.check_model: [check_model],
+    global_state.check_global_variables: [],  # no step has values
     simulation_on_gpu.check_replicas_fit: [],
     settings.note_compiling: [check_symmetry, warn_about_memory],  # the summary says what a real run compiles
 }
