@@ -193,7 +193,7 @@ def test_each_kind_of_algorithm_converges_with_local_data(algorithm, data):
 @pytest.mark.parametrize("hardware", ["cpu", "sim_numa2"])
 def test_native_kernels_visit_each_workers_shard(data, hardware):
     chosen = [*SPARSE, "algorithm=hogwild", f"hardware={hardware}", "hardware.num_workers=2", data]
-    composed = setup(*chosen)
+    composed = setup(*chosen, "data.weights=equal")  # a native kernel cannot weight unequal shards
     done = composed.machine.execute(make_program(composed), lambda samples: None)
     assert done.failure is None
     assert done.observations[-1].samples == make_program(composed).budget_samples
