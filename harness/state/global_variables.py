@@ -67,7 +67,10 @@ class GlobalVariables:
             else:
                 _write_(table, key, value)
         for _, tensor, copy in self._find_changed_tensors():
-            tensor.data = copy.clone()
+            if tensor.shape == copy.shape:
+                tensor.data.copy_(copy)  # in place, since arrays and other tensors may be views of it
+            else:
+                tensor.data = copy.clone()
 
     def restore_with_numbers_(self, number: int) -> None:
         """Do what `restore_` does, but give this number to the integers and floats among the changed variables."""

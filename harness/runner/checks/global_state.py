@@ -71,7 +71,7 @@ def _do_values_matter(problem: Problem, namespaces: list[dict[str, Any]], turns_
     try:
         results = [_run_pass(problem)]
         for count in COUNTS:
-            after_other_batch.restore_with_numbers_(count)
+            latest.restore_with_numbers_(count)  # a counter has changed since then, but the key of a cache has not
             results.append(_run_pass(problem))
         if turns_end_in_pass:
             after_other_batch.restore_()

@@ -121,7 +121,8 @@ def climb_ladder(trials: Trials, setup: Setup) -> FoundRates:
         lower = whole_ladder.lower_target(fastest, of_row)
         fastest = trials.run(lower.find_fastest(trials.add_timed_case(baseline), row.most_batch), lower.start.target)
         if not of_row.has_arrived:
-            of_row = _find_open_row(trials, lower, run, row, fastest.batch)
+            to_lower = _find_open_row(trials, lower, run, row, fastest.batch)
+            of_row = to_lower if to_lower.has_arrived else of_row
 
     may_end = UNTIL_TARGET in setup.open_settings and target.resolution is not None and not why_no_early_end(setup)
     return FoundRates(

@@ -92,6 +92,31 @@ def test_variables_that_only_log_or_cache_need_no_change():
     assert STATE.step < 1000  # the check has put back the late step that it tried
 
 
+ROW = torch.zeros_like(DATA.tensors[0][0])
+ROW_ARRAY = ROW.numpy()
+OPENED = SimpleNamespace(part=None, labels=None, reads=0)
+
+
+class Staging(torch.utils.data.Dataset):
+    """Reads through a global row and a global cache of its last part, and counts its reads."""
+
+    def __len__(self):
+        return len(DATA)
+
+    def __getitem__(self, index):
+        OPENED.reads += 1
+        if OPENED.part != index // 2:
+            OPENED.part = index // 2
+            OPENED.labels = DATA.tensors[1][index // 2 * 2 :][:2]
+        ROW_ARRAY[:] = DATA.tensors[0][index].numpy()
+        return ROW.clone(), OPENED.labels[index % 2]
+
+
+def test_the_check_neither_refuses_nor_damages_the_global_caches_of_a_dataset():
+    weights = by_twinclock(problem_of(tagger(), Staging(), tokens), "algorithm=ddp")
+    assert_equal(weights, by_pytorch(tagger(), DATA, tokens))
+
+
 @pytest.mark.parametrize(("algorithm", "reads"), [("ddp", True), ("fsdp", False)])
 def test_a_hook_may_store_features_if_no_other_rank_can_replace_them_before_they_are_read(algorithm, reads):
     weights = by_twinclock(problem_of(Distilling(reads), DATA, tokens), f"algorithm={algorithm}")
