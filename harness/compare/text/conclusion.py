@@ -153,15 +153,16 @@ def _describe_choice(table: RankingTable, recommendation: Recommendation) -> str
     if verdict is None:
         return f"{choice}: {_describe_result(table, best)}{marks}"
     speedup = _describe_speedups([best], contest.key) + marks
+    baseline = name_baseline(table, best)
     if recommendation.beats_baseline(best):
-        return f"{choice}: it is {speedup} as fast as {name_baseline(table, best)}"
+        return f"{choice}: it is {speedup} as fast as {baseline}"
     # A slower cell may still beat its own baseline, if that is slower too. One that stopped early may yet win.
     if contest.races or any(map(recommendation.beats_baseline, contest.finishers)):
-        return f"the fastest so far, {leader}, has {speedup} the speed of {ONE_WORKER}"
+        return f"the fastest so far, {leader}, has {speedup} the speed of {baseline}"
     if verdict.outcome == UNDECIDED and verdict.lead.value > 1:
-        return f"{leader} has {speedup} the speed of {ONE_WORKER}, but these runs do not confirm that it is faster"
+        return f"{leader} has {speedup} the speed of {baseline}, but these runs do not confirm that it is faster"
     beats = "beats" if verdict.outcome == LOST else "clearly beats"
-    return f"nothing {beats} {name_baseline(table, best)}: {leader} has {speedup} its speed"
+    return f"nothing {beats} {baseline}: {leader} has {speedup} its speed"
 
 
 def _describe_optimizer(design: Design, line: RankedLine) -> str:

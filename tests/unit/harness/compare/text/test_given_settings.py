@@ -32,6 +32,14 @@ def test_the_conclusion_names_the_setting_that_the_baseline_has_kept(tmp_path, s
     assert conclusion.count("at your learning rate") == (summary["run__rate_source"] == "user")
 
 
+def test_an_undecided_conclusion_names_that_setting_too(tmp_path):
+    study = Study(tmp_path)
+    for seed, epoch_s in enumerate([0.7, 1.3, 0.9]):
+        study.add("ddp", 3 * epoch_s, seed=seed, workers=2, **SEARCH, run__batch_source="user")
+        study.add("ddp", epoch_s, seed=seed, workers=4, **SEARCH, run__batch_source="user")
+    assert "the speed of one worker at your batch size, but these runs do not confirm" in study.conclude()
+
+
 def test_a_baseline_that_alone_reaches_the_target_is_named_with_the_users_rate(tmp_path):
     study = Study(tmp_path)
     for workers in (2, 4):
