@@ -1,8 +1,7 @@
 """Records the files that a user's code imports, opens or lists, in this process and in its workers.
 
 This module uses an audit hook (PEP 578), which belongs to the process and cannot be removed; hence the global state.
-The hook is installed only when a setting names code from outside the project. It also tells `writes` which files that
-code writes.
+The hook is installed only when a setting names code from outside the project.
 """
 
 import json
@@ -17,7 +16,6 @@ from multiprocessing import util
 from pathlib import Path
 from types import FrameType
 
-from harness.data_files import writes
 from harness.data_files.stamps import add_digest, file_stamp, has_digest, listing_stamp
 from harness.environment.json_lines import parse_lines, write_line
 from harness.environment.system import is_linux
@@ -94,11 +92,6 @@ def has_changed_since(time_s: float) -> bool:
     return False
 
 
-def list_unfinished_files(kind: str) -> list[str]:
-    """Return the files that the user's code has read, and that are `writes.INTERRUPTED` or `SUSPECTED`."""
-    return writes.select_unfinished({entry.removeprefix("file:") for entry in first_stamps()}, kind)
-
-
 def is_written_by_command(path: str) -> bool:
     """Return whether the user's code may have written a file in this command, even through native code."""
     try:
@@ -132,9 +125,6 @@ def _record_event(event: str, arguments: tuple) -> None:
     with suppress(OSError, TypeError, ValueError):  # for example, a file descriptor in place of a path
         path = os.path.abspath(os.fsdecode(arguments[0] or "."))
         if event == "open" and arguments[2] & (os.O_WRONLY | os.O_CREAT):  # the arguments are path, mode and flags
-            is_anew = arguments[2] & (os.O_TRUNC | os.O_EXCL)  # a file that is appended to is most often a log
-            if is_anew and not path.startswith(VOLATILE) and _is_for_user(sys._getframe(1), path):
-                writes.note_writing(path, _list_calls(sys._getframe(1)))
             return
         kind = _KINDS[event]
         path = source_from_cache(path) if path.endswith(".pyc") else path
@@ -145,17 +135,6 @@ def _record_event(event: str, arguments: tuple) -> None:
                 _first[entry] = add_digest(_first[entry], entry)
                 _digests_left[kind] -= has_digest(_first[entry])
             write_line(_log, json.dumps([entry, _first[entry]]))
-        if event == "open":
-            writes.note_reading()
-
-
-def _list_calls(frame: FrameType | None) -> list[FrameType]:
-    """Return a frame and its callers up to the first one outside of libraries, the outermost first."""
-    frames = []
-    while frame:
-        frames.append(frame)
-        frame = frame.f_back if frame.f_code.co_filename.startswith(LIBRARIES) else None
-    return frames[::-1]
 
 
 def _is_for_user(frame: FrameType | None, path: str) -> bool:

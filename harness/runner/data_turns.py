@@ -2,35 +2,27 @@
 
 A turn is a lock among the jobs. Data with different settings may come from the same file, so all data share one turn.
 Once a job has loaded some data without changing a file that it reads, other jobs with these settings need no turn.
-Built-in problems need no turns, since they give a file its name only when it is complete. A run is refused if it reads
-a file that a failed job has left half-written (`harness/data_files/writes.py`).
+Built-in problems need no turns, since they give a file its name only when it is complete.
 """
 
 import re
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from pathlib import Path
 from typing import Any
 
 from omegaconf import DictConfig, OmegaConf
 from omegaconf.errors import OmegaConfBaseException
 
 from harness.data_files import reads
-from harness.data_files.writes import INTERRUPTED, SUSPECTED, watch_writes
 from harness.environment.claims import are_claims_shared, claim, forbid_preemption, is_done, mark_done
-from harness.environment.hidden import scrubbed
-from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.records.canonical import digest
 from harness.rules import given_settings
-from harness.runner.setup import Setup
-from harness.settings.folders import shown
 
 BUILT_IN = "harness.problems.built_in."  # the prefix of the `_target_` of a built-in problem
 # The settings of a problem that do not change its data.
 NOT_OF_DATA = ("model", "learning_rate", "minibatch_size", "minibatch_learning_rate", "target_loss", "recipe")
-_REWRITE = "delete it so that it is written again, or `touch` it if it is complete"
 TIME_STAMP_S = 0.02  # the clock of files' time stamps may lag by this much
 
 # When this process began its first turn for each work. Later turns look for changes since then too, because a module
@@ -38,33 +30,8 @@ TIME_STAMP_S = 0.02  # the clock of files' time stamps may lag by this much
 _first_turns_s: dict[str, float] = {}
 
 
-@contextmanager
-def take_turn_to_load(config: DictConfig) -> Iterator[None]:
-    """Run the block in which a run is built and checked, which imports the user's code and loads the data."""
-    with _wait_to_load(config), watch_writes():
-        yield
-
-
-def find_half_written_file(setup: Setup) -> UserError | None:
-    """Return an error if the user's code has read a file whose writing an error or a signal has interrupted."""
-    names = _name_unfinished_files(setup, INTERRUPTED)
-    if not names:
-        return None
-    return UserError(f"{names[0]} may be half written, since an earlier run ended while it wrote that file: {_REWRITE}")
-
-
-def warn_about_unfinished_files(setup: Setup) -> list[str]:
-    """Return a warning for each file that the user's code has read, and that a killed run may have been writing."""
-    cause = "is probably incomplete, since an earlier run was killed after it had begun to write that file"
-    return [f"{name} {cause}: {_REWRITE}" for name in _name_unfinished_files(setup, SUSPECTED)]
-
-
-def _name_unfinished_files(setup: Setup, kind: str) -> list[str]:
-    paths = reads.list_unfinished_files(kind) if setup.problem.runs_user_code else []
-    return [scrubbed(shown(Path(path))) for path in paths]
-
-
-def _wait_to_load(config: DictConfig) -> AbstractContextManager[None]:
+def take_turn_to_load(config: DictConfig) -> AbstractContextManager[None]:
+    """Return the context in which a run is built and checked, which imports the user's code and loads the data."""
     if not are_claims_shared():  # no other job runs beside this one
         return nullcontext()
     modules = _list_users_modules(config)

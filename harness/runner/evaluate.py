@@ -20,7 +20,6 @@ from harness.records.manifest import RunInfo
 from harness.records.metrics import GLOBAL_BATCH, Row, Summary, rates, retarget, summarise
 from harness.records.outcome import Outcome
 from harness.runner.checks.streams import suggest_stream_length
-from harness.runner.data_turns import find_half_written_file
 from harness.runner.defaults.batch import count_global_batch
 from harness.runner.evaluation.code_caveats import list_code_caveats
 from harness.runner.evaluation.failures import (
@@ -192,7 +191,6 @@ def _find_failure(
         or find_missing_metric(setup, live.rows, setup.settings.target)
         or find_missing_weights(home)
         or find_misread_stream(setup, summary)
-        or find_half_written_file(setup)  # the training may have read files that no check has
     )
 
 

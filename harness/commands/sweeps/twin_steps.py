@@ -13,7 +13,6 @@ from omegaconf import DictConfig
 
 from harness.commands.sweeps.log import LOG, redirect_output
 from harness.commands.sweeps.plan import JobChecks, SweepJob
-from harness.data_files.writes import watch_writes
 from harness.records.canonical import digest
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup
@@ -54,13 +53,12 @@ def _time_job(checks: JobChecks, job: SweepJob, successes: dict[str, bool]) -> b
     """
     try:
         with checks.compose([*job.overrides, *job.inherited], job.number) as config:
-            with watch_writes():
-                setup = build_setup(config)
-                key = _identify_twin(setup, job)
-                if key in successes:
-                    return successes[key]
-                successes[key] = False
-                setup, _ = check_setup(setup)
+            setup = build_setup(config)
+            key = _identify_twin(setup, job)
+            if key in successes:
+                return successes[key]
+            successes[key] = False
+            setup, _ = check_setup(setup)
             successes[key] = not add_own_steps(setup, Progress(Terminal())).scaling.warning
             return successes[key]
     except Exception as error:  # the job will fail in the same way, and record that

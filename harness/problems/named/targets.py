@@ -11,7 +11,7 @@ from hydra._internal.utils import _locate  # unlike `get_object`, `_locate` does
 from hydra.errors import InstantiationException
 from hydra.utils import instantiate
 
-from harness.data_files import reads, writes
+from harness.data_files import reads
 from harness.errors import TwinclockError, UserError, require
 from harness.hidden_devices import explain_hidden_devices
 from harness.libraries import LIBRARIES
@@ -64,7 +64,6 @@ def reported(what: str, fix: str | Callable[[BaseException], str]) -> Iterator[N
     except TwinclockError:
         raise
     except Exception as error:
-        writes.note_failure(error)  # remember the files that the error has left half written
         cause: BaseException = error
         while cause.__cause__ and _is_wrapper(cause):
             cause = cause.__cause__

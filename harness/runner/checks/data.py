@@ -5,7 +5,6 @@ from dataclasses import replace
 from harness.errors import UserError
 from harness.problems.sample_sketch import keep_sketch
 from harness.runner.checks import Findings
-from harness.runner.data_turns import find_half_written_file, warn_about_unfinished_files
 from harness.runner.program.stream_division import is_divided
 from harness.runner.setup import Setup
 from harness.runner.shard_sizes import BY_SIZE, averages_gradients, find_obstacle, list_shard_sizes
@@ -98,8 +97,5 @@ def list_partition_notes(setup: Setup) -> list[str]:
 
 
 def list_problem_notes(setup: Setup) -> list[str]:
-    """Refuse a half-written data file. Return the problem's own warnings, and those about files that may be such."""
-    notices = setup.problem.notices()  # this may read further files
-    if error := find_half_written_file(setup):
-        raise error
-    return [*notices, *warn_about_unfinished_files(setup)]
+    """Return the problem's own warnings."""
+    return setup.problem.notices()

@@ -16,7 +16,6 @@ from harness.problems.streams.division import GIVE_A_SEED
 from harness.problems.streams.sketch import measure_copies
 from harness.problems.streams.stream import Stream
 from harness.records.metrics import Row, Summary
-from harness.runner.data_turns import warn_about_unfinished_files
 from harness.runner.evaluation.failures import describe_unequal_copies
 from harness.runner.evaluation.vanished_rate import describe_vanished_rate
 from harness.runner.program.stream_division import divide_stream, get_stream, is_divided
@@ -39,7 +38,6 @@ def find_warnings(
     """
     unsteady = _warn_about_loss(setup, summary, rows, stall)
     warnings = [
-        *(Caveat("samples", sentence) for sentence in warn_about_unfinished_files(setup)),
         _warn_about_readers(setup, summary),
         Caveat("samples", summary.get(UNWEIGHTED, "")),
         Caveat("uncompiled", summary.get("run/uncompiled", "")),
