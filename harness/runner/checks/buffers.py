@@ -6,9 +6,8 @@ from algorithms.parts.servers.algorithm import ServerAlgorithm
 from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.dry_runs import dry_run_model, on_dry_run_device
-from harness.runner.program.making import may_data_differ
+from harness.runner.program.making import may_buffers_differ
 from harness.runner.setup import Setup
-from harness.sampling.splits import IID
 from harness.state.buffers import ChangedBuffers
 
 _TAKE_ONE = "set '++problem.pooled_buffers=[]' to take those of one worker"
@@ -17,10 +16,7 @@ _TAKE_ONE = "set '++problem.pooled_buffers=[]' to take those of one worker"
 def check_buffers(setup: Setup) -> list[str]:
     """Ask for `problem.pooled_buffers` if the workers' data differ, and decide a buffer without a stated role."""
     problem = setup.problem
-    partition = setup.algorithm.known_settings.partition
-    clients_differ = partition is not None and not isinstance(partition, IID)
-    has_one_model = setup.algorithm.compared_with not in ("itself", "nothing")
-    if not (problem.runs_user_code and has_one_model and (clients_differ or may_data_differ(setup))):
+    if not may_buffers_differ(setup):
         return []
     if problem.pooled_buffers and _has_common_statistics(setup):
         cause = f"algorithm={setup.choices['algorithm']} pools only BatchNorm, and not problem.pooled_buffers"

@@ -13,6 +13,7 @@ from harness.runner.program.sparse_tables import find_sparse_tables
 from harness.runner.program.stream_division import count_shares, divide_stream, is_divided
 from harness.runner.setup import Setup
 from harness.sampling.local_policies import LocalData, Sharded
+from harness.sampling.splits import IID
 
 
 def make_program(setup: Setup, probes: bool = False) -> Program:
@@ -67,9 +68,17 @@ def _must_pool_statistics(setup: Setup) -> bool:
 def _find_unstated(setup: Setup) -> frozenset[str]:
     """Return the buffers that `check_buffers` would have asked about, if the dry run had changed them."""
     problem = setup.problem
-    if not (may_data_differ(setup) and problem.runs_user_code and problem.pooled_buffers is None):
+    if not may_buffers_differ(setup) or problem.pooled_buffers is not None:
         return frozenset()
     return frozenset(problem.traits.idle_buffers).difference(problem.traits.statistics)
+
+
+def may_buffers_differ(setup: Setup) -> bool:
+    """Return whether a user's model is trained by workers or clients whose data differ, and is evaluated as one."""
+    partition = setup.algorithm.known_settings.partition
+    clients_differ = partition is not None and not isinstance(partition, IID)
+    has_one_model = setup.algorithm.compared_with not in ("itself", "nothing")
+    return setup.problem.runs_user_code and has_one_model and (clients_differ or may_data_differ(setup))
 
 
 def may_data_differ(setup: Setup) -> bool:

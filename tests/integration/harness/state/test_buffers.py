@@ -230,6 +230,12 @@ def test_a_buffer_that_changes_only_in_later_steps_is_asked_about_then(tmp_path)
     assert float(weights["centre"]) == pytest.approx(torch.cat([sample[0] for sample in build_dataset()]).mean().item())
 
 
+def test_a_late_buffer_of_clients_whose_data_differ_is_asked_about_too(tmp_path):
+    clients = f"{FEDERATED} algorithm/partition=by_user algorithm.local_epochs=12"
+    failure = outcome_of(check(clients, "LateCentre"), tmp_path).failure
+    assert "change the buffer centre" in str(failure) and "problem.pooled_buffers" in str(failure)
+
+
 def test_an_empty_list_takes_the_buffers_of_one_worker(tmp_path):
     weights = train(tmp_path, "algorithm=all_reduce ++problem.pooled_buffers=[]", "build_own_model")
     assert float(weights["0.mu"]) == pytest.approx(CENTRES[0] + 0.5, abs=CLOSE["atol"])
