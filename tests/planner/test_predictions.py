@@ -4,6 +4,7 @@ from functools import cache
 
 import pytest
 from predicting import executed, setup_of
+from torch import nn
 from torch._subclasses.fake_tensor import FakeTensorMode
 
 from hardware.simulated.costs.compute import Roofline
@@ -116,6 +117,17 @@ def test_an_error_is_stated_only_for_runs_of_a_measured_kind():
     )
     for kind in ({"gpu": "gb200"}, {"beyond": [Feature.EXPERTS]}, {"model": ""}):
         assert find_basis(**kind).startswith("unknown")
+
+
+class ChannelAttention(nn.Linear):
+    pass
+
+
+@pytest.mark.parametrize("layer", [nn.Conv2d(1, 1, 1), nn.LSTM(1, 1)], ids=["convolution", "recurrence"])
+def test_attention_beside_other_layers_does_not_get_the_error_of_transformers(layer, monkeypatch):
+    model = nn.Sequential(layer, ChannelAttention(1, 1))
+    monkeypatch.setattr("hardware.simulated.prediction.known_error.model_to_look_at", lambda problem: model)
+    assert classify_model(make_program(setup_of(*SHARDED))) == ""
 
 
 def test_the_known_error_names_features_that_the_measured_steps_lacked():

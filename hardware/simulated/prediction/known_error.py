@@ -105,10 +105,11 @@ def find_beyond_dense(program: Program) -> list[Feature]:
 def classify_model(program: Program) -> str:
     """Return the kind of a program's model, if steps of that kind were measured; else ""."""
     modules = list(model_to_look_at(program.problem).modules())
-    if any("attention" in type(module).__name__.lower() for module in modules):
-        return _TRANSFORMER
+    has_attention = any("attention" in type(module).__name__.lower() for module in modules)
     has_convolutions = any(isinstance(module, nn.Conv2d) for module in modules)
-    return _CONVOLUTIONAL if has_convolutions else ""
+    if has_attention == has_convolutions or any(isinstance(module, nn.RNNBase) for module in modules):
+        return ""  # no measured model had both, as a U-Net with attention does
+    return _TRANSFORMER if has_attention else _CONVOLUTIONAL
 
 
 class Cluster(NamedTuple):
