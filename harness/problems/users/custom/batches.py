@@ -5,9 +5,10 @@
     {"image": x, "label": y, "file": "a.png"}            loss(model(x), y), unless `forward` names `file` (texts.py)
     {"input_ids": a, "attention_mask": b, "labels": y}   loss(model(input_ids=a, attention_mask=b), y)
     an object with the attribute y, such as a graph      loss(model(graph), graph.y)
+    any of these, with `inputs: whole`                   loss(model(batch), y)
 
-The parts may be tensors, NumPy arrays, numbers or lists of numbers. A `collate_fn` may also return objects that hold
-tensors (harness/state/batch_objects.py), may leave numbers as they are, and may nest each batch in another way.
+The parts may be tensors, NumPy arrays, texts, numbers or lists of numbers. A `collate_fn` may also return objects that
+hold tensors (harness/state/batch_objects.py), may leave numbers as they are, and may nest each batch in another way.
 Floating-point data get `problem.dtype`, and integers of 16 or 32 bits become int64, except inside of objects.
 
 Checks read two different samples, since a `collate_fn` may need pairs, and h5py refuses a repeated index.
@@ -66,6 +67,7 @@ class Batches:
         has_own_loss: whether the model takes the target too, and returns the loss. Samples then need no target.
         user: the part that holds the sample's user, which is left out; None if there is none.
         read_parameters: returns the parameters of the model's `forward`. It is called only if samples have texts.
+        passes_whole_batch: whether the model's only argument is the batch, with its target and all its texts.
     """
 
     dataset: Any
@@ -77,6 +79,7 @@ class Batches:
     has_own_loss: bool = False
     user: UserPart | None = None
     read_parameters: Callable[[], Parameters] = dict
+    passes_whole_batch: bool = False
 
     def __post_init__(self) -> None:
         kind = type(self.dataset)
@@ -263,9 +266,11 @@ class Batches:
         # Unless a setting names the target, it is a mapping's only usual key, or a sequence's last part.
         candidates = [key for key in _TARGETS if key in parts] if isinstance(sample, Mapping) else list(parts)[-1:]
         target = candidates[0] if self.target is None and len(candidates) == 1 else self.target
+        lacks_named_target = self.target is not None and target not in parts
+        if self.passes_whole_batch and (target in parts or (self.has_own_loss and not lacks_named_target)):
+            return {0: parts if isinstance(sample, Mapping) else tuple(parts.values())}, parts.get(target, ())
         inputs = self.inputs or select_inputs(parts, target, self.has_own_loss, self.read_parameters)
         has_inputs = parts.keys() >= set(inputs)
-        lacks_named_target = self.target is not None and target not in parts
         if self.has_own_loss and has_inputs and not lacks_named_target:  # the model takes the target too
             passed_keys = [*inputs, target]
             if not self.inputs:  # keep the order of the sample
@@ -304,7 +309,7 @@ class Batches:
                 return value
             if is_batch_object(value):
                 return wrap_object(value, self.dtype)
-            if self.collate_fn and isinstance(value, Number | str):  # such as the `image_id` in a detector's targets
+            if isinstance(value, str) or (self.collate_fn and isinstance(value, Number)):  # a word, or an `image_id`
                 return ObjectRow(value)
             fix = "convert it to a tensor, or choose other parts with problem.inputs and problem.target"
             raise UserError(f"a batch has the {type(value).__name__} {value!r:.40}: {fix}")

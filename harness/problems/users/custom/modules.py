@@ -93,7 +93,7 @@ def build_loss(node: dict[str, Any], dtype: str, device: torch.device) -> Callab
         return loss
     for name, parameter in loss.named_parameters():
         if parameter.requires_grad:
-            fix = "freeze it or move it to the model"
+            fix = "freeze it, or let your model hold and call this loss, and set problem.loss=model"
             raise UserError(f"problem.loss has the parameter {name}, which is not trained: {fix}")
     return getattr(loss, CASTS[dtype])().to(device)
 

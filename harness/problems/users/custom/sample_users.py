@@ -52,7 +52,7 @@ def get_user_part(problem: Supervised, name: str, dataset: Any) -> UserPart | No
         return problem._batches().user
     results = get_dry_run_results(problem)  # cached there, so that the dataset of `for_loaders` is not read again
     if ("user part",) not in results:
-        results["user part",] = find_user_part(problem.user, dataset, [*problem.inputs, problem.target])
+        results["user part",] = find_user_part(problem.user, dataset, [*problem._input_parts, problem.target])
     return results["user part",]
 
 

@@ -187,10 +187,11 @@ def test_meta_model_takes_no_memory():
         ({"dataset": "torch.nn.ReLU"}, "must be a map-style dataset"),
         ({"form": "odd keys"}, r"problem.target .*\(id, kind, pixels\)"),
         ({"form": "ragged"}, "name a problem.collate_fn"),
-        ({"form": "text label"}, "has the str 'cat'"),
+        ({"form": "text label"}, r"problem.loss fails on .* targets 'cat'.*convert the targets"),
         ({"form": "quantity", "model": call("torch.nn.Linear", 3, 1), "loss": "torch.nn.MSELoss"}, "would broadcast"),
         ({"loss": call("torch.nn.CrossEntropyLoss", reduction="none")}, "must return the loss of a batch"),
-        ({"loss": call("torch.nn.Bilinear", 2, 2, 1)}, "has the parameter weight"),
+        ({"loss": call("torch.nn.Bilinear", 2, 2, 1)}, "has the parameter weight.*problem.loss=model"),
+        ({"inputs": "all"}, "problem.inputs must"),
         ({"tensor_plan": {"0": "rows"}}, "problem.tensor_plan.0 must be one of"),
     ],
 )

@@ -86,3 +86,37 @@ def test_a_text_that_forward_does_not_name_is_left_out(samples):
 def test_the_text_of_a_tuple_is_not_guessed_to_be_an_optional_argument():
     with pytest.raises(UserError, match=r"part 1 is a text.*set problem\.inputs .*\[0\] or \[0, 1\]"):
         problem_of(Optional(), TUPLES, cross_entropy).evaluate(Optional())
+
+
+class WholeMapping(Optional):
+    def forward(self, batch):
+        return super().forward(batch["x"], batch["task"])
+
+
+class WholeTuple(Optional):
+    def forward(self, batch):
+        x, task, labels = batch
+        return cross_entropy(super().forward(x, task), labels)
+
+
+@pytest.mark.parametrize(
+    ("kind", "samples", "loss"), [(WholeMapping, name_parts("x"), cross_entropy), (WholeTuple, TUPLES, "model")]
+)
+def test_a_model_may_take_the_whole_batch(kind, samples, loss):
+    trained = SPLITS["ddp"](by_twinclock, problem_of(kind(), samples, loss, inputs="whole"))
+    assert_equal(trained, by_pytorch(Judge(), TensorDataset(FEATURES, LABELS), cross_entropy))
+
+
+def test_a_model_that_needs_the_whole_batch_is_told_the_setting():
+    with pytest.raises(UserError, match=r"problem\.inputs.*`whole`"):
+        assert problem_of(WholeMapping(), name_parts("x"), cross_entropy).num_samples
+
+
+def compare_with_letters(scores, letters):
+    return cross_entropy(scores, torch.tensor(list(map("abcd".index, letters))))
+
+
+def test_the_loss_gets_targets_that_are_texts():
+    samples = [(row, "abcd"[label]) for row, label in zip(FEATURES, LABELS, strict=True)]
+    trained = SPLITS["ddp"](by_twinclock, problem_of(Plain(), samples, compare_with_letters))
+    assert_equal(trained, by_pytorch(Plain(), TensorDataset(FEATURES, LABELS), cross_entropy))
