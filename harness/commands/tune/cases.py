@@ -49,6 +49,7 @@ class Case:
         folder: the folder of the run's record; "" for a trial.
         mixed_loss: how the tuning evaluates a loss of means and sums (harness/records/mixed_loss.py).
         stream_samples: the samples of a stream on which it measures `train/loss` (harness/records/stream_loss.py).
+        weighs_replicas: whether gossip and local steps weight unequal shards by default.
     """
 
     overrides: tuple[str, ...]
@@ -59,6 +60,7 @@ class Case:
     folder: str = ""
     mixed_loss: str | None = AVERAGED
     stream_samples: str = FAIR
+    weighs_replicas: bool = True
 
     def config(self, *more: str) -> DictConfig:
         """Compose the run's configuration with further overrides, and make it Hydra's current configuration.

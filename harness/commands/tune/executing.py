@@ -24,7 +24,8 @@ from harness.runner.identity import describe_run
 from harness.runner.rates.running import run_trial, score_trial, stop_at_target
 from harness.runner.rates.tuned_baseline import make_baseline_with, make_final_baseline
 from harness.runner.run import execute_and_record
-from harness.runner.setup import Setup
+from harness.runner.setup import SHARD_WEIGHTS, Setup
+from harness.runner.shard_sizes import averages_gradients
 from harness.runner.twin.measuring import recall_own_steps
 from harness.terminal.progress import Progress
 from harness.tuning.trials import RATE, Result, Settings, Trial
@@ -54,7 +55,11 @@ def run_case(trial: Trial) -> Result:
     try:
         config = case.config(*overrides)
         with take_turn_to_load(config):
-            setup, notices = check_setup(reuse_last_problem(build_setup(config, kept=[RATE])))
+            setup = build_setup(config, kept=[RATE])
+            if setup.data.weighs_by_size and not (case.weighs_replicas or averages_gradients(setup)):
+                config = case.config(*overrides)
+                setup = build_setup(config, kept=[RATE, SHARD_WEIGHTS])
+            setup, notices = check_setup(reuse_last_problem(setup))
         # A resumed tuning must evaluate the loss as it did at first.
         old_ways = OldWays(
             pools_mixed_loss=case.mixed_loss == POOLED, has_first_training_samples=case.stream_samples == FIRST

@@ -10,7 +10,7 @@ from harness.records import mixed_loss, stream_loss
 from harness.records.canonical import to_json
 from harness.records.migrations import formats
 from harness.records.migrations.asked_settings import list_answers
-from harness.records.migrations.tunings import TUNES_BATCH, migrate_tuning_
+from harness.records.migrations.tunings import TUNES_BATCH, WEIGHS_REPLICAS, migrate_tuning_
 from harness.records.places import places_entry
 from harness.settings.folders import CONF, TUNING_FILE, folders
 lazy from harness.settings.arguments import list_changed_overrides  # imports Hydra, unlike --help
@@ -43,6 +43,7 @@ def begin(
         content |= {mixed_loss.KEY: mixed_loss.AVERAGED, "default_problems": dict(default_problems or {})}
         content[stream_loss.KEY] = stream_loss.FAIR
         content[TUNES_BATCH] = tunes_batch
+        content[WEIGHS_REPLICAS] = True
         _built_in, *users_config_folders = folders(arguments)
         content |= places_entry(folder, users_config_folders, possible_paths)
         (folder / TUNING_FILE).write_text(to_json(content, indent=2) + "\n", encoding="utf-8")

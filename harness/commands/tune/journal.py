@@ -19,7 +19,7 @@ from harness.records import mixed_loss, stream_loss
 from harness.records.canonical import to_json
 from harness.records.dependencies import WrittenFiles
 from harness.records.migrations.asked_settings import list_answers
-from harness.records.migrations.tunings import migrate_trial
+from harness.records.migrations.tunings import WEIGHS_REPLICAS, migrate_trial
 from harness.records.record import Record
 from harness.records.secret_values import hide_arguments
 from harness.settings.arguments import of_hydra, read_setting_key
@@ -94,11 +94,11 @@ class Journal:
         return None
 
     def keep_definition(self, trial: Trial) -> Trial:
-        """Return a trial that evaluates a loss of means and sums, and the loss of a stream, as this tuning began."""
+        """Return a trial that evaluates its loss and weights its shards as this tuning began."""
         if self._command is None or not isinstance(trial.case, Case):
             return trial
         case = replace(trial.case, mixed_loss=self._saved[mixed_loss.KEY], stream_samples=self._saved[stream_loss.KEY])
-        return replace(trial, case=case)
+        return replace(trial, case=replace(case, weighs_replicas=self._saved[WEIGHS_REPLICAS]))
 
     def add(self, trial: Trial, result: Result) -> None:
         """Append a trial's result to the journal.
@@ -138,8 +138,8 @@ class Journal:
         overrides = tuple(re.sub(r"""['"\\]""", "", word) for word in relevant)
         hidden = tuple(word for word in case.hidden if not of_hydra(word))
         case = replace(case, overrides=overrides, hidden=hidden, config_dir=None, folder=Path(case.folder).name)
-        # All trials of a tuning use the same samples of a stream, and not all of its lines name them.
-        return replace(trial, case=replace(case, stream_samples=stream_loss.FAIR))
+        # All trials of a tuning agree in these two fields, and not all of its lines name them.
+        return replace(trial, case=replace(case, stream_samples=stream_loss.FAIR, weighs_replicas=True))
 
     def _find_record(self, trial: Trial, record: str) -> str | None:
         """Return where a trial's run folder is now; None if it is gone, or has no summary.

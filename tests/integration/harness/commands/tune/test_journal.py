@@ -10,6 +10,8 @@ from commands import module
 
 from harness.commands.tune import pool
 from harness.commands.tune.cases import Case
+from harness.commands.tune.executing import run_case
+from harness.commands.tune.folder import begin
 from harness.commands.tune.journal import TRIALS, Journal
 from harness.compare.reading.runs import read_runs
 from harness.tuning.trials import RATE, Result, Trial
@@ -75,3 +77,20 @@ def test_a_tuning_with_other_defaults_and_searches_resumes_without_a_new_trial(t
     assert done.returncode == 0, done.stderr
     assert (folder / TRIALS).read_text() == trials and "problem=digits_mlp" in done.stdout
     assert first.stdout.split("ranking of")[1].splitlines()[:3] == done.stdout.split("ranking of")[1].splitlines()[:3]
+
+
+def test_an_earlier_tuning_resumes_with_equal_weights_under_local_steps(tmp_path):
+    overrides = ["problem=digits_mlp", "algorithm=local_sgd", "algorithm.learning_rate=0.1", "data=dirichlet"]
+    overrides += ["data.alpha=0.1", "hardware=sim_ethernet", "hardware.num_workers=2", "budget.epochs=0.25"]
+    folder = begin(tmp_path, overrides)
+
+    def train(*typed):
+        trial = Trial(Case((*overrides, *typed), None), (), 0, 0.25, kind="curve")
+        return run_case(Journal(folder).keep_definition(trial)).curve[-1]
+
+    by_size = train()
+    equal = train("data.weights=equal")
+    arguments = json.loads((folder / "arguments.json").read_text())
+    del arguments["weighs_replicas"]
+    (folder / "arguments.json").write_text(json.dumps(arguments))
+    assert train() == equal != by_size
