@@ -15,6 +15,7 @@ _MASK = "SECRET"
 _VARIABLE = re.compile(r"(\$\{oc\.decode:)?\$\\?\{oc\.env\\?:(?P<name>\w+)(?:,[^{}]*)?\}(?(1)\})")
 _KEY_BEFORE = re.compile(r"""([\w-]+)\\?[=: ]['" ]*$""")  # as in `?token=`, `{token: ` or `--token `
 _USER_BEFORE = re.compile(r"://[^/\s]*:$")  # the password of an address follows
+_SIGMA_BEFORE = re.compile(r"(?i)(?<![?&\w-])sig(?:nature)?\\?=$")  # only in an address is this surely a signature
 _HASH = re.compile(r" #[0-9a-f]{8}$")  # the end of a recorded placeholder
 
 
@@ -54,7 +55,7 @@ def _mask_variables(key: str, text: str) -> str:
         nearest = _KEY_BEFORE.search(before)
         kind = classify_key(nearest[1] if nearest else key)
         if match["name"].startswith(PREFIX):  # its value was found to be a secret
-            is_certain = kind not in ("ambiguous", "similar")
+            is_certain = kind not in ("ambiguous", "similar") and not _SIGMA_BEFORE.search(before)
         else:
             has_listed_name = classify_key(match["name"]) == "listed" and match["name"] != "PWD"  # that is a folder
             is_password = _USER_BEFORE.search(before) is not None and text.startswith("@", match.end())

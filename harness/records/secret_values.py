@@ -27,7 +27,8 @@ _REFERENCE = re.compile(
     rf"(?P<number>\$\{{oc\.decode:)?\$\\?\{{oc\.env\\?:(?P<name>{_VARIABLE.pattern})\\?\}}(?(1)\}})"
 )
 _KEYS = "(?:api|access|secret|private|account|auth|license|encryption|subscription|wandb|openai)_key"
-_TOKENS = "(?:access|auth|api|bearer|refresh|session|security|secret|hf|huggingface|hub|github|gitlab|wandb|bot)_token"
+_SERVICES = "hf|huggingface|hub|github|gitlab|wandb|bot|kaggle|comet|neptune|mlflow|slack|vault|jupyter"
+_TOKENS = f"(?:access|auth|api|bearer|refresh|session|security|secret|{_SERVICES})_token"
 _SECRET_KEY = re.compile(  # any value of these keys is a secret
     r"(?:.*_)?(?:password|passwd|pwd|db_pass|passphrase|secret|apikey|(?:access|auth|api)token|authorization"
     rf"|{_KEYS}|(?:api|access|secret)_keys)"
@@ -40,14 +41,15 @@ _RANDOM = re.compile(  # a long word, or a UUID
 )
 _PASS_KEY = re.compile(r"(?:.*_)?pass")  # it may be `forward_pass`, so only a value with a digit is a secret
 # Under another `*_token`, or a key such as `hf_token_read`, a value is a secret unless it is plainly a text or a path.
-_SIMILAR_KEY = re.compile(rf".*_token|(?:.*_)?(?:(?:password|{_KEYS}|{_TOKENS})_\w+|passwords|secrets)")
+_EXTENDED_KEY = re.compile(rf"(?:.*_)?(?:(?:password|{_KEYS}|{_TOKENS})_\w+|passwords|secrets)")
 _OF_TOKENIZERS = re.compile(  # a key such as `pad_token`, which names a piece of text
     r"(?:.*_)?(?:pad|padding|bos|eos|sos|eot|eod|unk|unknown|oov|sep|separator|cls|class|mask|blank|start|begin|end"
     r"|stop|special|image|video|audio|first|last|next|prefix|suffix|prompt|pooling|placeholder|null|space|newline|per)"
     r"_(?:.*_)?token"
 )
-_TEXT_OR_PATH = re.compile(  # such as assistant, The answer is, extra_id_0, Step1: or keys.txt
-    r"[a-z]{1,10}|(?:[A-Za-z][a-z]* )+[a-z]+|[a-z_]+_\d{1,2}|.*: ?|[/.~].*|.*\.(?:txt|env|pem|toml|cfg|ini)"
+_TEXT_OR_PATH = re.compile(  # such as assistant, The answer is, extra_id_0, Step1:, ~/tokens or keys.txt
+    r"[a-z]{1,10}|(?:[A-Za-z][a-z]* )+[a-z]+|[a-z]+_id_\d{1,2}|[A-Za-z# ]+\d?: ?"
+    r"|[.~]*(?:/[\w.-]+){2,}|[.~]+/[\w.-]+|.*\.(?:txt|env|pem|toml|cfg|ini)"
 )
 _KNOWN_FORM = re.compile(  # the tokens of some services are secrets under any key, and within any text
     r"(?<![\w-])(?:hf_[A-Za-z\d]{30,}|gh[opsru]_\w{30,}|github_pat_\w{30,}|glpat-[\w-]{20,}|wandb_v1_\w{30,}"
@@ -80,7 +82,7 @@ def is_secret(key: str, value: str) -> bool:
     match classify_key(key):
         case "listed":
             return bool(_SECRET_KEY.fullmatch(name)) or not _HARMLESS.fullmatch(value)
-        case "similar":
+        case "extended" | "similar":
             is_text = _HARMLESS.fullmatch(value) or _TEXT_OR_PATH.fullmatch(value)
             return bool(_RANDOM.search(value) or not is_text)
         case "ambiguous":
@@ -89,12 +91,14 @@ def is_secret(key: str, value: str) -> bool:
 
 
 @lru_cache(4096)
-def classify_key(key: str) -> Literal["listed", "similar", "ambiguous", "plain"]:
-    """Return whether a dotted key is in the lists, is similar to one there, or may as well name data, as `key` does."""
+def classify_key(key: str) -> Literal["listed", "extended", "similar", "ambiguous", "plain"]:
+    """Return whether a dotted key is in the lists, extends or resembles one there, or may name data, as `key` does."""
     name = _spell_name(key)
     if _SECRET_KEY.fullmatch(name) or _LOGIN_KEY.fullmatch(name):
         return "listed"
-    if _SIMILAR_KEY.fullmatch(name) and not _OF_TOKENIZERS.fullmatch(name):
+    if _EXTENDED_KEY.fullmatch(name):
+        return "extended"
+    if name.endswith("_token") and not _OF_TOKENIZERS.fullmatch(name):
         return "similar"
     return "ambiguous" if _OTHER_KEY.fullmatch(name) or _PASS_KEY.fullmatch(name) else "plain"
 

@@ -21,6 +21,10 @@ def list_forms(key, value):
     [
         ("token", "{}", TOKENS, True),
         ("hf_token", "{}", TOKENS, True),
+        ("hf_token_read", "{}", TOKENS, True),
+        ("kaggle_token", "{}", TOKENS, True),
+        ("path", "https://host.invalid/a.csv?sv=2&sig={}", TOKENS, True),
+        ("noise", "gauss,sig={}", ("0.1", "2.0"), False),
         ("style_token", "{}", ("sketch01", "sketch02"), False),
         ("path", "https://me:{}@host.invalid/a.csv", TOKENS, True),
         ("path", "https://host.invalid/a.csv?access_token={}", TOKENS, True),

@@ -35,6 +35,7 @@ def forget_secrets(monkeypatch):
         "+a.api_keys=[dummy4711,other4711]",
         "+a.api_keys={first: dummy4711}",
         "+a.hf_token_read=hf_dummy4711",
+        "+a.shop_token=/dummy4711+Qx",
         "+a.kaggle_token=dummy4711",
         f"+a.login=hf_{'dummy4711' * 4}",
         f"+a.command='fetch --as ghp_{'dummy4711' * 4} rows'",
