@@ -107,8 +107,9 @@ def classify_model(program: Program) -> str:
     modules = list(model_to_look_at(program.problem).modules())
     has_attention = any("attention" in type(module).__name__.lower() for module in modules)
     has_convolutions = any(isinstance(module, nn.Conv2d) for module in modules)
-    if has_attention == has_convolutions or any(isinstance(module, nn.RNNBase) for module in modules):
-        return ""  # no measured model had both, as a U-Net with attention does
+    has_other_layers = any(isinstance(module, nn.Conv1d | nn.Conv3d | nn.RNNBase) for module in modules)
+    if has_attention == has_convolutions or has_other_layers:
+        return ""  # no such model was measured, and neither was a U-Net with attention
     return _TRANSFORMER if has_attention else _CONVOLUTIONAL
 
 
