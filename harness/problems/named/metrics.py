@@ -13,6 +13,7 @@ import copy
 import inspect
 import math
 from collections.abc import Callable, Mapping
+from itertools import chain
 from typing import Any
 
 import torch
@@ -87,7 +88,7 @@ class Measurement:
         if not self._batches:
             return None, None
         with reported("problem.metrics cannot join the outputs of batches", "give all samples one shape"):
-            outputs, targets = tree_map(lambda *tensors: torch.cat(tensors), *self._batches)
+            outputs, targets = tree_map(_join_parts, *self._batches, is_leaf=_are_texts)
         self._batches = []
         self._bytes = 0
         for name, metric in self._metrics.items():
@@ -95,6 +96,14 @@ class Measurement:
                 with reported(f"problem.metrics.{name} fails", "correct its arguments, such as task and num_classes"):
                     metric.update(*_convert_for_torchmetrics(type(metric).__name__, outputs, targets))
         return outputs, targets
+
+
+def _are_texts(value: Any) -> bool:
+    return isinstance(value, list | tuple) and bool(value) and all(isinstance(item, str) for item in value)
+
+
+def _join_parts(*parts: Any) -> Any:
+    return list(chain.from_iterable(parts)) if _are_texts(parts[0]) else torch.cat(parts)
 
 
 def _is_accumulating(metric: Any) -> bool:

@@ -67,7 +67,7 @@ class Batches:
         has_own_loss: whether the model takes the target too, and returns the loss. Samples then need no target.
         user: the part that holds the sample's user, which is left out; None if there is none.
         read_parameters: returns the parameters of the model's `forward`. It is called only if samples have texts.
-        passes_whole_batch: whether the model's only argument is the batch, with its target and all its texts.
+        passes_whole_batch: whether the model's only argument is the batch, as a DataLoader gives it.
     """
 
     dataset: Any
@@ -238,6 +238,8 @@ class Batches:
             if self.collate_fn:
                 is_kept = isinstance(self.dataset, Stream)  # a stream keeps its samples, which may be read again
                 inputs, target = self._split(self.collate_fn(_copy_samples(samples) if is_kept else samples))
+            elif self.passes_whole_batch:
+                inputs, target = self._split(default_collate(samples))
             else:
                 inputs, target = default_collate([_convert_to_arrays(self._split(sample)) for sample in samples])
         leaves, nesting = tree_flatten((*self._arrange_inputs(inputs), target), is_leaf=is_batch_object)
@@ -252,6 +254,10 @@ class Batches:
         if len(others) == 1 and not self.inputs and others[0] not in self.read_parameters():
             return (inputs.pop(others[0]),), inputs  # the only input beside texts may have any name in `forward`
         return (), inputs
+
+    def find_target(self, args: tuple, target: Any) -> Any:
+        """Return the target after a forward pass, which may have changed it if the model gets the whole batch."""
+        return self._split(args[0])[1] if self.passes_whole_batch else target
 
     def _split(self, sample: Any) -> tuple[dict, Any]:
         """Return the inputs, by key or position, and the target of a sample or a batch; () if it needs no target."""
@@ -268,7 +274,7 @@ class Batches:
         target = candidates[0] if self.target is None and len(candidates) == 1 else self.target
         lacks_named_target = self.target is not None and target not in parts
         if self.passes_whole_batch and (target in parts or (self.has_own_loss and not lacks_named_target)):
-            return {0: parts if isinstance(sample, Mapping) else tuple(parts.values())}, parts.get(target, ())
+            return {0: sample}, parts.get(target, ())
         inputs = self.inputs or select_inputs(parts, target, self.has_own_loss, self.read_parameters)
         has_inputs = parts.keys() >= set(inputs)
         if self.has_own_loss and has_inputs and not lacks_named_target:  # the model takes the target too

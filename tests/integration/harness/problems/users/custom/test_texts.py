@@ -1,5 +1,7 @@
 """The model gets the texts of a batch that its `forward` names, and no others."""
 
+from typing import NamedTuple
+
 import pytest
 import torch
 from own_losses import SAMPLES, SPLITS, by_pytorch, problem_of
@@ -119,4 +121,40 @@ def compare_with_letters(scores, letters):
 def test_the_loss_gets_targets_that_are_texts():
     samples = [(row, "abcd"[label]) for row, label in zip(FEATURES, LABELS, strict=True)]
     trained = SPLITS["ddp"](by_twinclock, problem_of(Plain(), samples, compare_with_letters))
+    assert_equal(trained, by_pytorch(Plain(), TensorDataset(FEATURES, LABELS), cross_entropy))
+
+
+def count_right_letters(scores, letters):
+    return sum("abcd"[label] == letter for label, letter in zip(scores.argmax(1), letters, strict=True))
+
+
+def test_a_metric_gets_the_texts_of_all_batches():
+    samples = [(row, "abcd"[label]) for row, label in zip(FEATURES, LABELS, strict=True)]
+    metrics = {"right": f"{__name__}.count_right_letters"}
+    settings = {"metrics": metrics, "collate_fn": "torch.utils.data.default_collate", "minibatch_size": 5}
+    evaluated = problem_of(Plain(), samples, compare_with_letters, **settings).evaluate(Plain())
+    assert evaluated["train/right"] == (Plain()(FEATURES).argmax(1) == LABELS).sum()
+
+
+class Sample(NamedTuple):
+    x: torch.Tensor
+    label: torch.Tensor
+
+
+class ShiftsInPlace(Plain):
+    def forward(self, batch):
+        batch.label.sub_(1)
+        return super().forward(batch.x)
+
+
+class ShiftsByAssignment(Plain):
+    def forward(self, batch):
+        batch["label"] = batch["label"] - 1
+        return super().forward(batch["x"])
+
+
+@pytest.mark.parametrize(("kind", "make_sample"), [(ShiftsInPlace, Sample), (ShiftsByAssignment, dict)])
+def test_the_loss_gets_the_target_as_forward_has_left_it_in_a_whole_batch(kind, make_sample):
+    samples = [make_sample(x=row, label=label + 1) for row, label in zip(FEATURES, LABELS, strict=True)]
+    trained = SPLITS["ddp"](by_twinclock, problem_of(kind(), samples, cross_entropy, inputs="whole"))
     assert_equal(trained, by_pytorch(Plain(), TensorDataset(FEATURES, LABELS), cross_entropy))
