@@ -135,7 +135,7 @@ class Ladder:
         if not rung.has_arrived or BATCH not in dict(rung.others):
             return rung
         best_s = rung.best.epochs * (yield from time_steps(timed_case, ((BATCH, rung.batch),))).epoch_s
-        while rung.has_arrived and best_s < math.inf and 2 * rung.batch <= most_batch:
+        while self.has_margin(rung) and best_s < math.inf and 2 * rung.batch <= most_batch:
             epoch_s = (yield from time_steps(timed_case, ((BATCH, 2 * rung.batch),))).epoch_s
             if LEAST_GROWTH * rung.best.epochs * epoch_s >= best_s:  # the next rung cannot win, or does not fit
                 break

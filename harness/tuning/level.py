@@ -6,6 +6,9 @@ within half of the budget.** `curves.py` says how a way is measured. Each part o
     half          a schedule that follows the budget cannot be lengthened, and parallel runs need more samples
     best value    a test loss rises again once the model begins to memorise
     nine tenths   the best value may lie on a noisy plateau, or at an accuracy of 1, which other seeds only touch
+
+A tenth of a long way still leaves much to learn. So the target lies at most `MOST_WAY_LEFT` before the best value.
+Otherwise a regression with unscaled targets could meet it by predicting their mean.
 """
 
 import math
@@ -33,6 +36,7 @@ from harness.tuning.trials import (
 
 TEST_LOSS = "eval/loss"
 FRACTION = 0.9  # the target lies at this fraction of the way from the initial value to the best one
+MOST_WAY_LEFT = 0.2  # on the logarithmic part of the scale, that is a factor of 1.22
 ROUGH_FRAC = 1 / 16  # a short trial takes this fraction of the budget
 ROUGH_STEPS = 32  # but it has at least this many steps, if half of the budget has them
 MOST_ROUGH_STEPS = 128  # and at most this many
@@ -72,7 +76,7 @@ class Learning:
     def explain(self) -> str:
         """Return a phrase that says where the target comes from."""
         return (
-            f"lies {FRACTION:.0%} of the way from the initial {self.metric} of {self.initial:.4g} to the "
+            f"lies at least {FRACTION:.0%} of the way from the initial {self.metric} of {self.initial:.4g} to the "
             f"{self.best:.4g} that one worker reaches within {self.epochs:.3g} epochs at a rate of {self.rate:g}"
         )
 
@@ -86,9 +90,10 @@ def choose_level(initial: float, best: float, unit: float = 1.0) -> float:
     """Return the value of the target, without the digits that hardly change its distance from the best value.
 
     >>> choose_level(2.3, 0.001), choose_level(1e6, 25.0), choose_level(0.1, 1.0), choose_level(-1.0, -1.2)
-    (0.16, 70.0, 0.89, -1.18)
+    (0.16, 31.0, 0.89, -1.18)
     """
-    level = go_part_way(initial, best, FRACTION, unit)
+    way = max(abs(measure_way(initial, best, unit)), MOST_WAY_LEFT)
+    level = go_part_way(initial, best, max(FRACTION, 1 - MOST_WAY_LEFT / way), unit)
     margin = abs(level - best) or math.ulp(level)
     return round(level, -math.floor(math.log10(margin / 2)))
 

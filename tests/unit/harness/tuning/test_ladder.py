@@ -106,3 +106,10 @@ def test_a_race_does_not_follow_a_rate_whose_trial_ended_while_it_touched_the_ta
 
     race = Race("one", (), TARGET)
     assert driven(race.run(race.open(2.0, 1.0, 0.0)), run).rate == 1
+
+
+def test_the_climb_ends_at_the_first_rung_that_the_budget_has_too_little_room_for():
+    room = 1.4 * Machine().search(make_ladder().find_rung(64)).best.epochs
+    machine = Machine(overhead=50_000)
+    fastest = machine.search(replace(make_ladder(), most_epochs=room).find_fastest("timed", SAMPLES))
+    assert fastest.batch < 64 == max(dict(trial.settings)[BATCH] for trial in machine.results)

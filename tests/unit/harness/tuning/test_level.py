@@ -63,6 +63,7 @@ def test_the_target_stays_a_little_easier_than_the_best_value_when_it_is_rounded
 def test_the_target_lies_neither_among_memorised_losses_nor_at_the_mean_of_unscaled_targets():
     assert choose_level(math.log(10), 1e-5) > 0.1
     assert choose_level(1000**2 + 100**2, 10**2) < 0.05 * 100**2  # targets of 1000 +- 100, with a noise of 10
+    assert choose_level(1998**2, 66.0) < 100  # years of 1998 +- 11, whose mean gives 127
 
 
 def test_the_target_of_a_regression_with_tiny_targets_is_not_met_by_its_first_steps():

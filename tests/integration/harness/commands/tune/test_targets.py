@@ -73,7 +73,7 @@ def read_summary(folder):
 
 
 def read_level(printed):
-    (level,) = set(re.findall(r"target\.loss=(\S+) lies 90% of the way", printed))
+    (level,) = set(re.findall(r"target\.loss=(\S+) lies at least 90% of the way", printed))
     return float(level)
 
 
