@@ -15,7 +15,7 @@ from pathlib import Path
 from harness.compare.reading.naming import distinguished
 from harness.compare.reading.roles import assign_roles
 from harness.compare.reading.run import ComparedRun
-from harness.compare.reading.settings import read_target
+from harness.compare.reading.settings import VERSIONS, read_target
 from harness.compare.reading.unsubmitted import count_unsubmitted
 from harness.compare.reading.versions import number_versions
 from harness.errors import UserError
@@ -56,7 +56,7 @@ def read_runs(paths: Iterable[str | Path]) -> tuple[list[ComparedRun], list[Skip
                 results[directory.resolve()] = Skipped(directory, _explain_absence(directory))
     runs = [result for result in results.values() if isinstance(result, ComparedRun)]
     skipped = [result for result in results.values() if isinstance(result, Skipped)]
-    runs = number_versions(complete_runs(_drop_differing_targets(runs)))
+    runs = _drop_differing_targets(number_versions(complete_runs(runs)))
     return distinguished(assign_roles(runs)), skipped
 
 
@@ -90,14 +90,15 @@ def normalize_run(run: ComparedRun) -> ComparedRun:
 
 
 def _drop_differing_targets(runs: Sequence[ComparedRun]) -> list[ComparedRun]:
-    """Return the runs without the targets that their searches have taken, if these differ for one problem.
+    """Return the runs without the targets that their searches have taken, if these differ for one version of a problem.
 
     Nobody has asked for these targets, so they must not split a table. The table then chooses one for all its runs.
     A target stays if another run has typed it, as the commands that follow a sweep do.
     """
 
     def identify_task(run: ComparedRun) -> str:
-        return digest([run.config.get("problem"), run.target.metric])
+        versions = {key: number for key, number in run.manifest.get(VERSIONS, {}).items() if key.startswith("problem.")}
+        return digest([run.config.get("problem"), versions, run.target.metric])
 
     typed = {(identify_task(run), run.target.level) for run in runs if not run.has_searched_target}
     free = [run.has_searched_target and (identify_task(run), run.target.level) not in typed for run in runs]

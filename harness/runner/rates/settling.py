@@ -47,16 +47,14 @@ def settle_search_(
     elif setup.needs_rate_trials and has_ignored_rate(setup):  # the user has given the scheduler its rates
         setup = replace(setup, rate_source="user", needs_rate_trials=False)
     elif setup.needs_rate_trials and search.is_too_short(setup):
-        setup = setup.without_rate_trials()
+        setup = _keep_rate(setup, f"the budget has fewer than {search.FEWEST_STEPS} steps", progress)
     searches_rate = setup.needs_rate_trials and not resumes
     if searches_rate or _needs_tuned_target(setup):
         checked = load_own_data(in_sweeps.take_common_problem(config, setup))
         try:
             setup = _apply_answer_(config, setup, *_find_answer(config, checked, progress, searches_rate))
         except (NoMachine, TrialsCrash) as failure:  # the run reports a fault of its own, and the next command searches
-            if setup.rate_source == "search" or isinstance(failure, TrialsCrash):
-                progress.say(f"note: {RATE}={setup.algorithm.learning_rate:g} stays, since {failure}")
-            setup = setup.without_rate_trials()
+            setup = _keep_rate(setup, failure, progress)
         if searches_rate and setup.found_rates is not None and (line := _describe_rates(setup, setup.found_rates)):
             progress.say(f"note: {line}")
         if _has_other_notes(setup, checked):
@@ -65,6 +63,13 @@ def settle_search_(
     if not resumes:
         check_early_end(setup.without_rate_trials(), obstacle="")  # a search may have taken no target to end at
     return setup, [*notes, *list_target_notes(setup)]
+
+
+def _keep_rate(setup: Setup, cause: str | Exception, progress: Progress) -> Setup:
+    """Return a run without trials. Say why, unless the user has given its rate and no trial has crashed."""
+    if setup.rate_source == "search" or isinstance(cause, TrialsCrash):
+        progress.say(f"note: {RATE}={setup.algorithm.learning_rate:g} stays, since {cause}")
+    return setup.without_rate_trials()
 
 
 def _has_other_notes(setup: Setup, checked: Setup) -> bool:

@@ -140,9 +140,24 @@ def test_the_order_of_a_sweeps_jobs_does_not_decide_its_target(study, key, value
 
 
 def test_a_budget_of_two_steps_searches_nothing(study):
-    train(study, "algorithm=ddp hardware.num_workers=64 budget.steps=2 hydra.run.dir=out")
+    printed = train(study, "algorithm=ddp hardware.num_workers=64 budget.steps=2 hydra.run.dir=out")
+    assert "stays, since the budget has fewer than 16 steps" in printed
     summary = read(study / "out")
     assert not list_trials(study) and summary["run/rate_source"] == "guess" and "speedup/throughput" in summary
+
+
+def test_a_resumed_sweep_keeps_the_target_of_each_version_of_its_data(study):
+    (study / "size.txt").write_text("1024")
+    (study / "study/sized.py").write_text(
+        "import answered, pathlib\ndef points(): return answered.points(size=int(pathlib.Path('size.txt').read_text()))"
+    )
+    sweep = "algorithm=ddp algorithm.batch_size=32 hardware.num_workers=1 baseline=none hydra.sweep.dir=out"
+    sweep += " problem.dataset._target_=sized.points"
+    train(study, sweep, "-m")
+    (study / "size.txt").write_text("128")
+    printed = train(study, f"{sweep} seed=0,1 resume=out", "-m")
+    levels = {read(file.parent)["target/value"] for file in study.glob("out/*/summary.json")}
+    assert len(levels) == 2 and all(f"until train/loss <= {level:g}" in printed for level in levels)
 
 
 def test_a_resumed_sweep_searches_again_after_a_change_of_the_data_that_no_file_shows(study):
