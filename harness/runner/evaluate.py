@@ -211,7 +211,7 @@ def _finish_summary(
         if summary.get("target/time_s"):
             summary = drop_crossing(summary)
     if failure is None:
-        advice = diagnose_run(summary, rows, setup.algorithm, setup.settings.budget.until_target)
+        advice = diagnose_run(summary, rows, setup.algorithm)
         if advice:
             text = revise_target_advice(advice, setup, summary.get("progress/sample", 0), rows)
             summary = summary | {"target/advice": _lift_other_limits(text, setup)}

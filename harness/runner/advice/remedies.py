@@ -132,6 +132,8 @@ def _suggest_sequential_run(setup: Setup, is_faster_alone: bool) -> list[str]:
     if one_worker and has_sgd_baseline and (sgd := _switch_algorithm(make_baseline(setup), "sgd")):
         if setup.settings.evaluate_on == "workers":  # the threads of a native kernel cannot evaluate
             one_worker.append("evaluate_on=auto")
+        if setup.settings.budget.steps:  # the baseline has had the samples of all workers' steps
+            one_worker += ["budget.steps=null", f"budget.epochs={setup.epochs:.3g}"]
         return sgd + one_worker + (["data=partitioned"] if setup.data.servers() else [])
     return one_worker if is_faster_alone else []
 

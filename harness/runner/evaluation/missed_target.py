@@ -40,16 +40,11 @@ class Advice(NamedTuple):
     epochs: float | None = None
 
 
-def diagnose_run(
-    summary: Summary, rows: Sequence[Row], algorithm: Algorithm, until_target: bool = False
-) -> Advice | None:
+def diagnose_run(summary: Summary, rows: Sequence[Row], algorithm: Algorithm) -> Advice | None:
     """Return why a finished run missed its target, and what would reach it.
 
     The result is None if the run reached its target or has none, if its loss rose (`run/warning` reports that), if
     it was stopped for lack of progress, or if the curve is inconclusive.
-
-    Args:
-        until_target: whether the run has `budget.until_target` already.
     """
     if summary.get("target/reached", True) or "run/warning" in summary or STOPPED in summary:
         return None
@@ -57,10 +52,7 @@ def diagnose_run(
     if target.metric != LOSS:
         best = _describe_best_value(rows, target)
         have_epochs_helped = min(rows, key=target.gap)["progress/epoch"] >= rows[-1]["progress/epoch"] / 2
-        if have_epochs_helped:
-            fix = "raise the budget" if until_target else "set budget.until_target=true"
-        else:
-            fix = f"try {', or '.join(algorithm.suggest_steadier_settings())}"
+        fix = "raise the budget" if have_epochs_helped else f"try {', or '.join(algorithm.suggest_steadier_settings())}"
         return Advice(f"{best}: {fix}, or set another {target.setting}", trains_on=have_epochs_helped)
     if "search/trials" in summary:
         return diagnose_search(rows, summary["target/value"], summary["search/trials"])

@@ -104,13 +104,12 @@ def test_advice_names_no_setting_that_the_run_has():
     run = setup(*SOON, "target.metric=eval/accuracy", "target.value=0.9")
     missed = {"target/reached": False, "target/metric": "eval/accuracy", "target/value": 0.9, "target/mode": "max"}
 
-    def advise(rows, until_target):
-        return diagnose_run(missed, rows, run.algorithm, until_target).text
+    def advise(rows):
+        return diagnose_run(missed, rows, run.algorithm).text
 
     rising = list_accuracies(0.1, 0.4, 0.6, 0.7)
-    assert "budget.until_target=true" in advise(rising, until_target=False)
-    assert "until_target" not in advise(rising, until_target=True)
-    assert "algorithm.learning_rate=" in advise(list_accuracies(0.1, 0.7, 0.1, 0.1), until_target=True)
+    assert "raise the budget" in advise(rising) and "until_target" not in advise(rising)
+    assert "algorithm.learning_rate=" in advise(list_accuracies(0.1, 0.7, 0.1, 0.1))
     assert "baseline=tuned" in advise_on_baseline(rising, run.settings.target)
     assert "baseline=tuned" not in advise_on_baseline(rising, run.settings.target, is_tuned=True)
 
