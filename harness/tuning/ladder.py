@@ -6,7 +6,7 @@ BatchNorm gets no check. In a perceptron with a global batch of 128 or 512, the 
 
     first rung   short trials find a rough rate, whose curve gives the target (`level.py`). That rate then races
     next rung    the batch doubles, and the rate of the rung below races against its double (`learning_rate.py`)
-    baseline     the rung that is fastest on the run's hardware. The climb ends once the next rung cannot win
+    baseline     the rung that is fastest on the run's hardware. The climb ends if the next cannot win, or two have lost
     row          a synchronous one takes the rate of its rung. Any other races from the nearest rung
 
 All functions here depend only on the results of their trials. They ask again for trials that have run, which a journal
@@ -26,6 +26,7 @@ from harness.tuning.trials import BATCH, EPOCHS, RATE, SEEDS, TIMED_RATE, Result
 ROOM = 2.0  # a trial may take this multiple of the epochs that a similar one suggests
 MARGIN = 1.5  # a larger batch is taken only if the budget has this multiple of the epochs that it needs
 LEAST_GROWTH = 1.15  # twice the batch is expected to need at least this multiple of the samples
+REACH = 4  # no rung has more than this multiple of the best batch so far; one slower rung may be bad luck
 SCHEDULE_FRAC = 0.75  # if the search chooses the length of a schedule, the target must lie within this part of it
 LONGER_SCHEDULES = 3  # the most times that a race doubles that length
 
@@ -135,7 +136,7 @@ class Ladder:
         if not rung.has_arrived or BATCH not in dict(rung.others):
             return rung
         best_s = rung.best.epochs * (yield from time_steps(timed_case, ((BATCH, rung.batch),))).epoch_s
-        while self.has_margin(rung) and best_s < math.inf and 2 * rung.batch <= most_batch:
+        while self.has_margin(rung) and best_s < math.inf and 2 * rung.batch <= min(most_batch, REACH * best.batch):
             epoch_s = (yield from time_steps(timed_case, ((BATCH, 2 * rung.batch),))).epoch_s
             if LEAST_GROWTH * rung.best.epochs * epoch_s >= best_s:  # the next rung cannot win, or does not fit
                 break
