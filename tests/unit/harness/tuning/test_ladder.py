@@ -113,3 +113,10 @@ def test_the_climb_ends_at_the_first_rung_that_the_budget_has_too_little_room_fo
     machine = Machine(overhead=50_000)
     fastest = machine.search(replace(make_ladder(), most_epochs=room).find_fastest("timed", SAMPLES))
     assert fastest.batch < 64 == max(dict(trial.settings)[BATCH] for trial in machine.results)
+
+
+def test_the_climb_ends_after_two_rungs_that_save_no_steps(monkeypatch):
+    monkeypatch.setattr("made_up_trials.count_steps", lambda rate, batch, limit: count_steps(rate, min(batch, 32)))
+    machine = Machine(overhead=50_000)
+    assert machine.search(make_ladder().find_fastest("timed", SAMPLES)).batch == 32
+    assert max(dict(trial.settings)[BATCH] for trial in machine.results) == 128
