@@ -41,7 +41,7 @@ STUDY = ("--config-dir=study", "problem=steep", *MACHINE)
 RUN = (*STUDY, "algorithm=all_reduce", "hardware.num_workers=2", "baseline=tuned")
 DATA_OF_SEED = "+problem.dataset.part=${seed}"
 # The initial loss is about 400. The noise of labels and batches keeps the loss between 1 and 2 after a few steps.
-LEVEL = pytest.approx(2.7, abs=0.9)  # the rule gives 2.0 for a loss of 1, and 3.5 for one of 2
+LEVEL = pytest.approx(1.8, abs=0.7)  # the rule gives 1.2 for a loss just below 1, and 2.5 for one of 2
 
 pytestmark = pytest.mark.slow
 
