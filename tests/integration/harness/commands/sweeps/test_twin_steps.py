@@ -77,6 +77,7 @@ import torch, twinclock
 
 rows = torch.utils.data.TensorDataset(torch.linspace(-1, 1, 32)[:, None], torch.arange(32) // 16)
 settings = "algorithm=all_reduce hardware=sim_here hardware.num_workers=2 budget.epochs=1 seed=0,1 tracking=files"
+settings += " algorithm.batch_size=32"  # a twin whose batch is searched times its step only after the search
 objects = {"model": torch.nn.Linear(1, 2), "dataset": rows, "loss": torch.nn.CrossEntropyLoss()}
 twinclock.sweep(*settings.split(), "hydra.sweeper.n_jobs=2", "hydra.sweep.dir=sweep", **objects)
 """
