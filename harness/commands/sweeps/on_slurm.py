@@ -48,6 +48,7 @@ from harness.environment.whole_files import replace_text
 from harness.errors import UserError
 from harness.records.stored_calibration import use_copy
 from harness.settings import varied
+from harness.settings.invocation import Invocation
 from harness.terminal.console import Terminal
 
 CALIBRATION = "calibration"
@@ -254,7 +255,7 @@ def launch_trials(launcher: Any, trials: Sequence[Sequence[str]], first_number: 
         with checks.compose(overrides, number) as config:
             # The folder's name may have Slurm's id, which is not known yet.
             folder = OmegaConf.select(config, "hydra.sweep.subdir", throw_on_resolution_failure=False) or number
-            check_direction(config, config.hydra.sweeper.get("direction"))
+            check_direction(config, Invocation(config))
             worst = get_worst_objective()
             needs = Needs(gpus=find_most_gpus(config))
         label = varied.label(varied.parsed(overrides), sweep.hydra.callbacks.report.varies)
